@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use hashring::HashRing;
 
-use crate::hash::{FrozenHash, Point, point};
+use crate::hash::{FrozenHash, Point, point, position};
 use crate::{RoutingKey, Vnode};
 
 /// Vnodes of a cluster unless its creator says otherwise.
@@ -15,6 +15,9 @@ pub const VNODES_DEFAULT: u32 = 4096;
 pub const VNODES_MIN: u32 = 2;
 /// The most vnodes: what a [`Vnode`] can number.
 pub const VNODES_MAX: u32 = 65536;
+
+/// The circle is cut into so many sectors for each vnode, at least: seven of eight have no point in them.
+const SECTORS_A_VNODE: u32 = 8;
 
 /// A number of vnodes that a ring can't have.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,6 +38,8 @@ pub struct Ring {
     vnodes: u32,
     /// By vnode; they add up to 2^64.
     arcs: Vec<u64>,
+    /// By sector: the vnode that its first position falls on. Their number is a power of two.
+    sectors: Vec<Vnode>,
 }
 
 impl Ring {
@@ -46,14 +51,17 @@ impl Ring {
         }
         let mut ring = HashRing::with_hasher(FrozenHash);
         ring.batch_add(numbers(vnodes).map(Point).collect());
+        let mut points: Vec<(u64, Vnode)> = numbers(vnodes).map(|v| (point(v), v)).collect();
+        points.sort_unstable();
         Ok(Ring {
             ring,
             vnodes,
-            arcs: arcs(vnodes),
+            arcs: arcs(&points),
+            sectors: sectors(&points),
         })
     }
 
-    /// The same for whoever needs none of its own. Each group of a node has one, and the cluster map: at 24 bytes a
+    /// The same for whoever needs none of its own. Each group of a node has one, and the cluster map: at 40 bytes a
     /// vnode they would fill the processor's caches.
     pub fn shared(vnodes: u32) -> Result<Arc<Ring>, RingError> {
         let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -79,6 +87,18 @@ impl Ring {
 
     /// The vnode that a routing key falls on.
     pub fn vnode(&self, routing_key: RoutingKey<'_>) -> Vnode {
+        // Each replica asks several times for each write, and a search misses the processor's caches a dozen times.
+        // A sector without a point lies within one arc.
+        let count = self.sectors.len();
+        let sector = (position(routing_key.0) >> (u64::BITS - count.ilog2())) as usize;
+        let first = self.sectors[sector];
+        match first == self.sectors[(sector + 1) & (count - 1)] {
+            true => first,
+            false => self.search(routing_key),
+        }
+    }
+
+    fn search(&self, routing_key: RoutingKey<'_>) -> Vnode {
         // Never empty: `new` sees to that.
         self.ring
             .get(&routing_key)
@@ -108,12 +128,23 @@ fn numbers(vnodes: u32) -> impl Iterator<Item = Vnode> + use<> {
     (0..=u16::MAX).take(vnodes as usize).map(Vnode)
 }
 
-fn arcs(vnodes: u32) -> Vec<u64> {
-    let mut points: Vec<(u64, Vnode)> = numbers(vnodes).map(|v| (point(v), v)).collect();
-    points.sort_unstable();
+/// Of points in their order.
+fn sectors(points: &[(u64, Vnode)]) -> Vec<Vnode> {
+    let count = (points.len() as u32 * SECTORS_A_VNODE).next_power_of_two();
+    let begins = (0..u64::from(count)).map(|sector| sector << (u64::BITS - count.ilog2()));
+    let mut ahead = points.iter().peekable();
+    let firsts = begins.map(|begin| {
+        while ahead.next_if(|point| point.0 < begin).is_some() {}
+        ahead.peek().map_or(points[0].1, |point| point.1)
+    });
+    firsts.collect()
+}
+
+/// Of points in their order.
+fn arcs(points: &[(u64, Vnode)]) -> Vec<u64> {
     let mut arcs = vec![0; points.len()];
     let mut previous = points.last().map_or(0, |last| last.0);
-    for (position, vnode) in points {
+    for &(position, vnode) in points {
         arcs[usize::from(vnode.0)] = position.wrapping_sub(previous);
         previous = position;
     }
@@ -131,5 +162,18 @@ mod tests {
         assert!(Arc::ptr_eq(&first, &again));
         assert_eq!(Ring::shared(98).expect("a ring").vnodes(), 98);
         assert!(Ring::shared(1).is_err());
+    }
+
+    /// The smallest ring shows too that no sector has all points: it would look like one that has none.
+    #[test]
+    fn sectors_say_what_a_search_finds() {
+        for vnodes in [VNODES_MIN, 3, 5, 64, 1000, VNODES_DEFAULT, VNODES_MAX] {
+            let ring = Ring::new(vnodes).expect("a ring");
+            assert!(ring.sectors.iter().any(|vnode| *vnode != ring.sectors[0]));
+            for number in 0..100_000_u32 {
+                let key = RoutingKey(&number.to_le_bytes());
+                assert_eq!(ring.vnode(key), ring.search(key), "{vnodes} {key}");
+            }
+        }
     }
 }

@@ -131,7 +131,8 @@ impl VnodeSet {
 
     /// Whether all of this is in `other`.
     pub fn is_subset(&self, other: &VnodeSet) -> bool {
-        self.difference(other).is_empty()
+        let mut words = self.words.iter().zip(self.first..);
+        words.all(|(word, index)| word & !other.word(index) == 0)
     }
 
     /// Packs it: two bytes (little-endian) say which byte of the whole bitmap the

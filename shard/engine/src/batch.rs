@@ -53,6 +53,14 @@ impl WriteBatch {
         Self::default()
     }
 
+    /// An empty batch with room for so many operations.
+    pub fn with_capacity(ops: usize) -> Self {
+        Self {
+            ops: Vec::with_capacity(ops),
+            ..Self::default()
+        }
+    }
+
     /// Set `key` to `value`.
     pub fn put(&mut self, space: Space, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         let (key, value) = (key.into(), value.into());

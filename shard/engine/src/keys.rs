@@ -233,12 +233,13 @@ pub fn session(storage: StorageId, session: u64) -> Bytes {
 
 /// The value of a user's key that was replaced at a revision. Sorts by vnode, key, revision.
 pub fn history(storage: StorageId, vnode: u16, user_key: &[u8], revision: u64) -> Bytes {
-    let (vnode, escaped, revision) = (
-        vnode.to_be_bytes(),
-        escape(user_key),
-        revision.to_be_bytes(),
-    );
-    key(storage, state_kind::HISTORY, &[&vnode, &escaped, &revision])
+    let (vnode, revision) = (vnode.to_be_bytes(), revision.to_be_bytes());
+    let key = |parts: &[&[u8]]| key(storage, state_kind::HISTORY, parts);
+    match user_key.contains(&0) {
+        true => key(&[&vnode, &escape(user_key), &revision]),
+        // Nothing to escape but its end.
+        false => key(&[&vnode, user_key, &[0, 1], &revision]),
+    }
 }
 
 /// Vnode, user's key and revision of a [`history`] key; `None` if it is no such key.

@@ -511,6 +511,7 @@ impl Reads {
             occupied: &occupied,
             compacted: self.replica.published.compacted(),
             cache: None,
+            records: None,
             is_asked: true,
             leases: None,
         };

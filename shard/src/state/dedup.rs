@@ -10,12 +10,13 @@
 //!
 //! Pure: changes are returned, and written by whoever asked for them.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use caucus_api::shard::{Outcome, RequestId, SessionProgress};
 use caucus_engine::keys;
 use caucus_planted as planted;
 use caucus_raft::{StateView, Txn};
+use foldhash::HashMap;
 use prost::Message;
 
 use super::record::{DedupItem, DedupRecord, SessionRecord, corrupt};
@@ -60,6 +61,8 @@ pub(super) struct Dedup {
     sessions: HashMap<u64, Session>,
     /// By log index: items still remembered, and the highest revision among all.
     entries: BTreeMap<u64, Entry>,
+    /// By the entry that is being applied.
+    noted: Vec<DedupItem>,
     items: usize,
     items_max: usize,
     floor: u64,
@@ -119,27 +122,36 @@ impl Dedup {
 
     /// Remembers what the entry at `index` executed.
     pub(super) fn record(&mut self, index: u64, record: &DedupRecord) {
-        let mut revision = 0;
-        for item in &record.items {
-            revision = revision.max(item.outcome.revision);
-            let kept = Item {
-                entry: index,
-                outcome: item.outcome,
-            };
-            let session = self.sessions.entry(item.session).or_default();
-            session.items.insert(item.sequence, kept);
-            session.named += 1;
-        }
-        self.items += record.items.len();
-        let ids = |item: &DedupItem| (item.session, item.sequence);
-        self.entries.insert(
-            index,
-            Entry {
-                live: record.items.len(),
-                revision,
-                ids: record.items.iter().map(ids).collect(),
-            },
-        );
+        record.items.iter().for_each(|item| self.note(index, *item));
+        self.close(index);
+    }
+
+    /// Remembers an id that the entry at `index` has just executed: a retry may have met it in the queue.
+    pub(super) fn note(&mut self, index: u64, item: DedupItem) {
+        let kept = Item {
+            entry: index,
+            outcome: item.outcome,
+        };
+        let session = self.sessions.entry(item.session).or_default();
+        session.items.insert(item.sequence, kept);
+        session.named += 1;
+        self.noted.push(item);
+    }
+
+    /// The entry at `index` is through; its record, if it has executed anything.
+    pub(super) fn close(&mut self, index: u64) -> Option<DedupRecord> {
+        let items = std::mem::take(&mut self.noted);
+        let entry = Entry {
+            live: items.len(),
+            revision: items.iter().map(|item| item.outcome.revision).max()?,
+            ids: items
+                .iter()
+                .map(|item| (item.session, item.sequence))
+                .collect(),
+        };
+        self.items += items.len();
+        self.entries.insert(index, entry);
+        Some(DedupRecord { items })
     }
 
     /// Takes over a session's stored progress.

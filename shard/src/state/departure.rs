@@ -360,8 +360,7 @@ impl Departure {
         let snapshot = &*self.moment.snapshot;
         let mut scan = snapshot.scan(Space::State, &range.start, &range.end, Direction::Forward)?;
         while let Some((stored, _)) = scan.next()? {
-            let attached = keys::parse_attached(storage, &stored);
-            let (_, key) = attached.ok_or_else(|| corrupt("the key of an attachment"))?;
+            let (_, key) = super::leases::parse_attached(storage, &stored)?;
             if !self.vnodes.contains(self.routing.vnode(key)) {
                 return Ok(true);
             }

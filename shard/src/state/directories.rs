@@ -5,12 +5,12 @@
 //! Derived from the engine: what it says is never different, so that it makes no difference to the state what a replica
 //! happens to remember.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use caucus_api::range::prefix_end;
 use caucus_api::shard::{Record, Span};
-use xxhash_rust::xxh3::Xxh3DefaultBuilder;
+use foldhash::HashMap;
 
 use super::record;
 
@@ -23,7 +23,7 @@ const BYTES_MAX: usize = 4 << 10;
 
 /// All keys of a directory and what is below it.
 type Directory = BTreeMap<Bytes, Record>;
-type Generation = HashMap<Box<[u8]>, Directory, Xxh3DefaultBuilder>;
+type Generation = HashMap<Box<[u8]>, Directory>;
 
 /// See the module.
 #[derive(Default)]

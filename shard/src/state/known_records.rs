@@ -5,12 +5,14 @@
 //!
 //! ```text
 //!   reader           takes the key's place ─▶ nothing is on its way? ─▶ reads the engine ─▶ fills the place, if it is still there
-//!   state machine    something is on its way ─▶ removes the keys that change, and places ─▶ engine ─▶ nothing is on its way
+//!   state machine    something is on its way ─▶ removes the keys that change, and places ─▶ engine ─▶ puts in what
+//!                    follows those that it has removed ─▶ nothing is on its way
 //! ```
 //!
 //! A place that is taken before a change is removed with its key, and one that is taken later isn't filled. So nobody reads
 //! here what was there before a change that somebody else has read in the engine (protocols.md §5).
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -18,9 +20,12 @@ use bytes::Bytes;
 use caucus_api::shard::Record;
 use caucus_engine::{Error, keys};
 use caucus_planted as planted;
+use foldhash::fast::FixedState;
 use quick_cache::Weighter;
 use quick_cache::sync::{Cache, DefaultLifecycle, GuardResult};
-use xxhash_rust::xxh3::Xxh3DefaultBuilder;
+
+use super::record;
+use crate::watch::Change;
 
 /// Bytes of the records that one replica remembers.
 const BYTES_MAX: u64 = 2 << 20;
@@ -32,12 +37,30 @@ const ENTRY_BYTES: usize = 256;
 /// `None`: there is no such key.
 type Known = Option<Record>;
 
+#[derive(Debug)]
+struct Entry {
+    record: Known,
+    /// Somebody has read it. Only then its successor takes its place: a key that is only written leaves.
+    is_used: AtomicBool,
+}
+
+impl Entry {
+    fn new(record: Known, is_used: bool) -> Arc<Entry> {
+        let is_used = AtomicBool::new(is_used);
+        Arc::new(Entry { record, is_used })
+    }
+}
+
+/// The records that follow known ones, encoded, while they are on their way into the engine.
+#[derive(Debug, Default)]
+pub(super) struct Successors(Vec<(Vec<u8>, Option<Bytes>)>);
+
 #[derive(Debug, Clone)]
 struct Weight;
 
-impl Weighter<Vec<u8>, Known> for Weight {
-    fn weight(&self, key: &Vec<u8>, known: &Known) -> u64 {
-        (ENTRY_BYTES + key.len() + size(known)) as u64
+impl Weighter<Vec<u8>, Arc<Entry>> for Weight {
+    fn weight(&self, key: &Vec<u8>, known: &Arc<Entry>) -> u64 {
+        (ENTRY_BYTES + key.len() + size(&known.record)) as u64
     }
 }
 
@@ -52,7 +75,7 @@ fn size(known: &Known) -> usize {
 /// The records of one replica. See the module.
 #[derive(Debug)]
 pub(crate) struct KnownRecords {
-    records: Cache<Vec<u8>, Known, Weight, Xxh3DefaultBuilder>,
+    records: Cache<Vec<u8>, Arc<Entry>, Weight, FixedState>,
     /// Somebody has read: replicas that nobody reads from needn't look for what changes.
     is_read: AtomicBool,
     /// Changes are on their way into the engine.
@@ -63,7 +86,7 @@ pub(crate) struct KnownRecords {
 
 impl Default for KnownRecords {
     fn default() -> KnownRecords {
-        let (hasher, lifecycle) = (Xxh3DefaultBuilder, DefaultLifecycle::default());
+        let (hasher, lifecycle) = (FixedState::default(), DefaultLifecycle::default());
         let count = BYTES_MAX as usize / (2 * ENTRY_BYTES);
         KnownRecords {
             records: Cache::with(count, BYTES_MAX, Weight, hasher, lifecycle),
@@ -87,7 +110,10 @@ impl KnownRecords {
             self.is_read.store(true, Ordering::SeqCst);
         }
         let place = match self.records.get_value_or_guard(key, Some(Duration::ZERO)) {
-            GuardResult::Value(known) => return Ok(known),
+            GuardResult::Value(known) => {
+                known.is_used.store(true, Ordering::Relaxed);
+                return Ok(known.record.clone());
+            }
             GuardResult::Guard(place) => place,
             // Somebody else is reading it.
             GuardResult::Timeout => return read(),
@@ -97,25 +123,38 @@ impl KnownRecords {
         let found = read()?;
         if is_still && size(&found) <= RECORD_BYTES_MAX {
             // It has changed meanwhile if its place has gone.
-            _ = place.insert(found.clone());
+            _ = place.insert(Entry::new(found.clone(), true));
         }
         Ok(found)
     }
 
-    /// The records of some keys are about to change in the engine.
-    pub(super) fn begin<'k>(&self, keys: impl Iterator<Item = &'k Bytes>) {
+    /// Records are about to change in the engine, in this order. What follows those that were known is for [`end`](Self::end).
+    pub(super) fn begin(&self, changes: &[Change]) -> Successors {
         self.changes.store(true, Ordering::SeqCst);
         // Who reads first after this finds that something changes.
         if !self.is_read.load(Ordering::SeqCst) || planted::is(planted::KNOWN_RECORD_KEPT) {
-            return;
+            return Successors::default();
         }
-        for key in keys {
-            self.records.remove(&key[..]);
-        }
+        // The last change of a key comes first, and those before it find nothing: nothing is filled in any more.
+        let known = changes.iter().rev().filter_map(|change| {
+            let (key, known) = self.records.remove(&change.key[..])?;
+            known
+                .is_used
+                .load(Ordering::Relaxed)
+                .then(|| (key, change.record.clone()))
+        });
+        Successors(known.collect())
     }
 
     /// The engine has what was about to change.
-    pub(super) fn end(&self) {
+    pub(super) fn end(&self, successors: Successors) {
+        for (key, stored) in successors.0 {
+            if let Ok(record) = stored.map(record::decode).transpose()
+                && size(&record) <= RECORD_BYTES_MAX
+            {
+                self.records.insert(key, Entry::new(record, false));
+            }
+        }
         self.changes.store(false, Ordering::SeqCst);
     }
 
@@ -143,8 +182,16 @@ mod tests {
         known.get(0, b"k", || Ok(stored.clone())).expect("a record")
     }
 
-    fn key() -> [Bytes; 1] {
-        [Bytes::from_static(b"k")]
+    fn change(to: &Known) -> Change {
+        Change {
+            revision: 0,
+            key: Bytes::from_static(b"k"),
+            vnode: caucus_ring::Vnode(0),
+            record: to
+                .as_ref()
+                .map(|to| prost::Message::encode_to_vec(to).into()),
+            previous: None,
+        }
     }
 
     #[test]
@@ -153,14 +200,14 @@ mod tests {
         let (old, new) = (record(1, 1), record(2, 1));
         assert_eq!(get(&known, &old), old);
         assert_eq!(get(&known, &new), old, "the engine isn't asked again");
-        known.begin(key().iter());
+        let successors = known.begin(&[change(&None)]);
         assert_eq!(
             get(&known, &old),
             old,
             "from the engine, which has it still"
         );
         assert_eq!(get(&known, &new), new, "and that isn't kept");
-        known.end();
+        known.end(successors);
         assert_eq!(get(&known, &None), None);
         assert_eq!(get(&known, &new), None, "a key that isn't there is one too");
     }
@@ -170,8 +217,7 @@ mod tests {
         let known = KnownRecords::default();
         let (old, new) = (record(1, 1), record(2, 1));
         let read = known.get(0, b"k", || {
-            known.begin(key().iter());
-            known.end();
+            known.end(known.begin(&[change(&new)]));
             Ok(old.clone())
         });
         assert_eq!(read.expect("a record"), old);
@@ -205,5 +251,17 @@ mod tests {
                 assert!(known.records.weight() <= BYTES_MAX);
             }
         }
+    }
+
+    #[test]
+    fn the_last_successor_of_what_was_read_is_known() {
+        let known = KnownRecords::default();
+        let [first, second, third, other] = [1, 2, 3, 9].map(|revision| record(revision, 1));
+        assert_eq!(get(&known, &first), first);
+        known.end(known.begin(&[change(&second), change(&third)]));
+        assert_eq!(get(&known, &other), third, "the engine isn't asked");
+        known.end(known.begin(&[change(&first)]));
+        known.end(known.begin(&[change(&second)]));
+        assert_eq!(get(&known, &other), other, "nobody had read in between");
     }
 }

@@ -41,6 +41,8 @@ struct Table {
     home: HashMap<u64, Lease>,
     /// The revisions of their records.
     open: HashMap<u64, u64>,
+    /// How many keys here are attached, of leases that have any: the index has them behind all that were deleted from it.
+    keys: foldhash::HashMap<u64, u64>,
     /// Leases at home that came, changed or went; `None`: nobody wants to know.
     news: Option<Vec<u64>>,
 }
@@ -83,6 +85,11 @@ impl LeaseTable {
             let open = open.map_err(|_| corrupt("an open lease"))?;
             read.open.insert(id, open);
         }
+        let mut scan = view.scan(&keys::kind_range(storage, keys::state_kind::ATTACHED))?;
+        while let Some((key, _)) = scan.next()? {
+            let (id, _) = parse_attached(storage, &key)?;
+            *read.keys.entry(id).or_default() += 1;
+        }
         *self.lock() = read;
         Ok(())
     }
@@ -121,6 +128,24 @@ impl LeaseTable {
         match open {
             Some(open) => _ = table.open.insert(id, open),
             None => _ = table.open.remove(&id),
+        }
+    }
+
+    /// The number of keys of this group that are attached to a lease.
+    pub(super) fn keys(&self, id: u64) -> u64 {
+        self.lock().keys.get(&id).copied().unwrap_or(0)
+    }
+
+    /// A key has gone from one lease to another; 0: none.
+    pub(super) fn reattached(&self, old: u64, new: u64) {
+        let keys = &mut self.lock().keys;
+        match keys.get_mut(&old) {
+            Some(1) => _ = keys.remove(&old),
+            Some(count) => *count -= 1,
+            None => {}
+        }
+        if new != 0 {
+            *keys.entry(new).or_default() += 1;
         }
     }
 
@@ -355,6 +380,11 @@ pub(crate) fn lock_key(id: u64) -> Bytes {
     Bytes::copy_from_slice(&lease_key(id))
 }
 
+/// Lease and key of a record of the index.
+pub(super) fn parse_attached(storage: keys::StorageId, key: &[u8]) -> Result<(u64, &[u8]), Error> {
+    keys::parse_attached(storage, key).ok_or_else(|| corrupt("the key of an attachment"))
+}
+
 /// The keys that are attached to a lease in a group, from `start` on; whether there are more.
 pub(crate) fn attached(
     reader: &dyn Reader,
@@ -370,8 +400,7 @@ pub(crate) fn attached(
         if found.len() >= limit {
             return Ok((found, true));
         }
-        let (_, key) = keys::parse_attached(storage, &key)
-            .ok_or_else(|| corrupt("the key of an attachment"))?;
+        let (_, key) = parse_attached(storage, &key)?;
         found.push(Bytes::copy_from_slice(key));
     }
     Ok((found, false))

@@ -17,12 +17,13 @@ use prost::Message;
 use super::changes;
 use super::dedup::{self, Dedup, Forgotten, ITEMS_MAX, Known};
 use super::idempotency_keys::{IdempotencyTable, Name};
+use super::known_records::Successors;
 use super::leases::LeaseChanges;
 use super::ownership::Ownership;
 use super::prepared::TxnTable;
 use super::record::{
-    self, ArrivalsRecord, DedupItem, DedupRecord, GroupRecord, META_GROUP, META_POSITION,
-    PositionRecord, corrupt,
+    self, ArrivalsRecord, DedupItem, GroupRecord, META_GROUP, META_POSITION, PositionRecord,
+    corrupt,
 };
 use super::record_cache::RecordCache;
 use super::replica_view::{ReplicaView, Routing, Scope};
@@ -145,6 +146,7 @@ pub struct GroupState {
     dedup_items_max: usize,
     /// By this round, in the order of the log.
     changes: Vec<Change>,
+    successors: Successors,
     /// Bytes that the entry has put into the history.
     replaced: usize,
     /// Bytes that a transaction of the entry may read and replace.
@@ -176,6 +178,7 @@ impl GroupState {
             round_end: 0,
             dedup_items_max: ITEMS_MAX,
             changes: Vec::new(),
+            successors: Successors::default(),
             replaced: 0,
             room: TXN_BYTES_MAX,
             is_asked: true,
@@ -241,10 +244,9 @@ impl GroupState {
             Ok(_) | Err(_) => TXN_BYTES_MAX,
         };
         let mut verdicts = Vec::with_capacity(batch.writes.len());
-        let mut executed = DedupRecord::default();
         for (offset, bytes) in batch.writes.iter().enumerate() {
             let revision = batch.first_revision.saturating_add(offset as u64);
-            verdicts.push(self.write(txn, at, bytes, revision, &mut executed)?);
+            verdicts.push(self.write(txn, at, bytes, revision)?);
         }
         let block_end = batch
             .first_revision
@@ -255,12 +257,11 @@ impl GroupState {
             &self.changes[changed_before..],
             !self.arrivals.arrivals.is_empty() || self.arrivals.taken > 0,
         )?;
-        if !executed.items.is_empty() {
-            txn.put(
+        if let Some(executed) = self.dedup.close(at.index) {
+            txn.create(
                 keys::dedup(txn.storage(), at.index),
                 executed.encode_to_vec(),
             );
-            self.dedup.record(at.index, &executed);
         }
         self.dedup.limit(&mut forgotten);
         forgotten.remove(txn);
@@ -279,7 +280,6 @@ impl GroupState {
         at: Position,
         bytes: &Bytes,
         revision: u64,
-        executed: &mut DedupRecord,
     ) -> Result<Verdict, caucus_engine::Error> {
         let Ok(write) = Write::decode(bytes.clone()) else {
             return Ok(Verdict::Refused(Refusal::Malformed));
@@ -302,18 +302,16 @@ impl GroupState {
             return Ok(Verdict::Refused(Refusal::Later));
         }
         match action {
-            WriteAction::Txn(tree) => self.transact(txn, &write, tree, revision, executed),
+            WriteAction::Txn(tree) => self.transact(txn, &write, tree, revision),
             WriteAction::Own(tree) => self.own(txn, &write, tree, revision),
-            WriteAction::Prepare(prepare) => self.prepare(txn, &write, prepare, revision, executed),
-            WriteAction::Decide(decide) => self.decide(txn, decide, revision, executed),
-            WriteAction::Settle(settle) => self.settle(txn, &write, settle, revision, executed),
+            WriteAction::Prepare(prepare) => self.prepare(txn, &write, prepare, revision),
+            WriteAction::Decide(decide) => self.decide(txn, decide, revision),
+            WriteAction::Settle(settle) => self.settle(txn, &write, settle, revision),
             WriteAction::Commit(commit) => self.commit(txn, commit),
             WriteAction::Abort(abort) => Ok(self.abort(txn, abort.attempt)),
             WriteAction::Forget(forget) => Ok(self.forget(txn, forget)),
             WriteAction::Take(take) => self.take(txn, take.r#move, revision),
-            WriteAction::Put(_) | WriteAction::Delete(_) => {
-                self.write_key(txn, &write, revision, executed)
-            }
+            WriteAction::Put(_) | WriteAction::Delete(_) => self.write_key(txn, &write, revision),
         }
     }
 
@@ -322,7 +320,6 @@ impl GroupState {
         txn: &mut Txn,
         write: &Write,
         revision: u64,
-        executed: &mut DedupRecord,
     ) -> Result<Verdict, caucus_engine::Error> {
         let Some(routing) = &self.routing else {
             return Ok(Verdict::Refused(Refusal::Moved));
@@ -340,7 +337,7 @@ impl GroupState {
             return Ok(Verdict::Refused(refusal));
         }
         let id = write.id.unwrap_or_default();
-        if let Some(verdict) = self.seen(&id, write.fingerprint, executed) {
+        if let Some(verdict) = self.seen(&id, write.fingerprint) {
             return Ok(verdict);
         }
         if revision <= self.highest && !planted::is(planted::OVERTAKEN_IS_APPLIED) {
@@ -371,17 +368,12 @@ impl GroupState {
             .effects(txn)
             .execute(vnode, write, revision, lease_grant)?;
         self.highest = revision;
-        self.remember(txn, &id, write.fingerprint, (vnode, outcome), executed);
+        self.remember(txn, &id, write.fingerprint, (vnode, outcome));
         Ok(Verdict::Done(outcome))
     }
 
     /// The verdict on a request's id, if it isn't fresh.
-    pub(super) fn seen(
-        &self,
-        id: &RequestId,
-        fingerprint: u64,
-        executed: &DedupRecord,
-    ) -> Option<Verdict> {
+    pub(super) fn seen(&self, id: &RequestId, fingerprint: u64) -> Option<Verdict> {
         if fingerprint != 0 {
             return match self.idempotent.look_up(id, fingerprint) {
                 Name::Fresh => None,
@@ -389,7 +381,7 @@ impl GroupState {
                 Name::Clash => Some(Verdict::Refused(Refusal::NameTaken)),
             };
         }
-        match twin(executed, id).map_or_else(|| self.dedup.look_up(id), Known::Done) {
+        match self.dedup.look_up(id) {
             Known::Done(outcome) => Some(Verdict::Done(outcome)),
             Known::Expired => Some(Verdict::Refused(Refusal::Expired)),
             Known::Fresh => None,
@@ -403,10 +395,9 @@ impl GroupState {
         id: &RequestId,
         fingerprint: u64,
         done: (Vnode, Outcome),
-        executed: &mut DedupRecord,
     ) {
         match fingerprint {
-            0 => executed.items.push(item(id, done.0, done.1)),
+            0 => self.dedup.note(self.round_end, item(id, done.0, done.1)),
             print => self.idempotent.record(txn, self.time, id, print, done),
         }
     }
@@ -442,15 +433,6 @@ fn item(id: &RequestId, home: Vnode, outcome: Outcome) -> DedupItem {
         vnode: u32::from(home.0),
         outcome,
     }
-}
-
-/// The outcome of the same id earlier in the same entry: a retry that met its original in the queue.
-fn twin(executed: &DedupRecord, id: &caucus_api::shard::RequestId) -> Option<Outcome> {
-    executed
-        .items
-        .iter()
-        .find(|item| item.sequence == id.sequence && item.session == id.session)
-        .map(|item| item.outcome)
 }
 
 pub(super) fn routing(vnodes: u32, rules: &Bytes) -> Option<Routing> {
@@ -565,14 +547,13 @@ impl StateMachine for GroupState {
             keys::meta(txn.storage(), META_POSITION),
             position.encode_to_vec(),
         );
-        let changed = self.changes.iter().map(|change| &change.key);
-        self.published.records().begin(changed);
+        self.successors = self.published.records().begin(&self.changes);
         Ok(())
     }
 
     fn published(&mut self, at: Position) {
         let records = self.published.records();
-        records.end();
+        records.end(std::mem::take(&mut self.successors));
         if std::mem::take(&mut self.rescoped) {
             // Before anybody reads keys that have come.
             records.begin_anew(self.published.storage());

@@ -5,11 +5,12 @@
 //! only now and then the vnode records themselves, with which the journal ends. Where the journal is cut
 //! depends on the rounds of a replica; what the two say together does not.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::BTreeMap;
 
 use caucus_engine::keys;
 use caucus_raft::{StateView, Txn};
 use caucus_ring::{Vnode, VnodeSet};
+use foldhash::HashMap;
 use prost::Message;
 
 use super::record::{CLOSED, FROZEN, JournalRecord, OWNED, VnodeChange, VnodeRecord, corrupt};
@@ -22,9 +23,9 @@ const JOURNAL_RECORDS_MAX: usize = 512;
 pub(super) struct Ownership {
     vnodes: HashMap<Vnode, Held>,
     /// In this round.
-    changed: BTreeSet<Vnode>,
+    changed: VnodeSet,
     /// Since the vnode records were written; in the journal.
-    journaled: BTreeSet<Vnode>,
+    journaled: VnodeSet,
     /// The journal's records, by log index.
     journal: Vec<u64>,
     /// The sum of all vnodes' hashes.
@@ -199,21 +200,21 @@ impl Ownership {
         if self.changed.is_empty() {
             return;
         }
+        let changed = std::mem::take(&mut self.changed);
+        self.journaled.union_with(&changed);
         if self.journal.len() < JOURNAL_RECORDS_MAX {
-            let changes = self.changed.iter().map(|vnode| VnodeChange {
+            let changes = changed.iter().map(|vnode| VnodeChange {
                 vnode: u32::from(vnode.0),
-                record: self.record(*vnode),
+                record: self.record(vnode),
             });
             let record = JournalRecord {
                 changes: changes.collect(),
             };
             txn.put(keys::journal(txn.storage(), index), record.encode_to_vec());
             self.journal.push(index);
-            self.journaled.append(&mut self.changed);
             return;
         }
-        self.journaled.append(&mut self.changed);
-        for vnode in std::mem::take(&mut self.journaled) {
+        for vnode in std::mem::take(&mut self.journaled).iter() {
             let key = keys::vnode(txn.storage(), vnode.0);
             txn.put(key, self.record(vnode).encode_to_vec());
         }

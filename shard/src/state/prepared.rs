@@ -4,6 +4,7 @@
 //! Readers see them through [`PreparedTxns`], which lags in the safe direction: a lock shows there before
 //! the entry that takes it is in the engine, and goes when the entry that drops it is.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -51,13 +52,13 @@ impl TxnTable {
 
     fn take(&mut self, attempt: Arc<PreparedTxn>) {
         if attempt.revision == 0 {
-            let set = read_write_set(&attempt);
+            let set = Arc::new(read_write_set(&attempt));
             self.lock(&attempt, set);
         }
         self.all.insert(attempt.attempt, attempt);
     }
 
-    fn lock(&mut self, attempt: &PreparedTxn, set: ReadWriteSet) {
+    fn lock(&mut self, attempt: &PreparedTxn, set: Arc<ReadWriteSet>) {
         self.locks
             .lock(attempt.attempt, attempt.priority, attempt.floor, set);
     }
@@ -87,10 +88,13 @@ impl TxnTable {
         floors.min().map_or(highest, |floor| floor.min(highest))
     }
 
-    pub(super) fn in_the_way(&self, set: &ReadWriteSet) -> Option<Holder> {
+    pub(super) fn in_the_way<S: Borrow<ReadWriteSet>>(
+        &self,
+        set: impl FnOnce() -> S,
+    ) -> Option<Holder> {
         match self.locks.is_empty() {
             true => None,
-            false => self.locks.in_the_way(set),
+            false => self.locks.in_the_way(set().borrow()),
         }
     }
 
@@ -107,10 +111,11 @@ impl TxnTable {
         prepared: &PreparedTxns,
     ) {
         let key = keys::attempt(txn.storage(), attempt.attempt);
-        txn.put(key, attempt.encode_to_vec());
+        txn.create(key, attempt.encode_to_vec());
         let attempt = Arc::new(attempt);
         // It may have ended in this very round, and stand again by a late copy of its Prepare.
         self.ended.retain(|(ended, _)| *ended != attempt.attempt);
+        let set = Arc::new(set);
         prepared.add(&attempt, set.clone());
         self.lock(&attempt, set);
         self.all.insert(attempt.attempt, attempt);
@@ -133,9 +138,11 @@ impl TxnTable {
     pub(super) fn record(&mut self, txn: &mut Txn, decided: PreparedTxn) {
         let attempt = decided.attempt;
         let key = keys::attempt(txn.storage(), attempt);
-        txn.put(key, decided.encode_to_vec());
         let decided = Arc::new(decided);
-        self.all.insert(attempt, decided.clone());
+        match self.all.insert(attempt, decided.clone()) {
+            Some(_) => txn.put(key, decided.encode_to_vec()),
+            None => txn.create(key, decided.encode_to_vec()),
+        }
         self.ended.push((attempt, Some(decided)));
     }
 
@@ -202,7 +209,7 @@ impl PreparedTxns {
         self.tell();
     }
 
-    fn add(&self, attempt: &Arc<PreparedTxn>, set: ReadWriteSet) {
+    fn add(&self, attempt: &Arc<PreparedTxn>, set: Arc<ReadWriteSet>) {
         let mut table = self.lock();
         table
             .locks

@@ -7,7 +7,7 @@ use caucus_api::znode;
 use caucus_engine::{Space, keys};
 use caucus_planted as planted;
 use prost::Message;
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 /// `record` of `keys::meta`: [`GroupRecord`].
 pub(super) const META_GROUP: u8 = 16;
@@ -15,6 +15,9 @@ pub(super) const META_GROUP: u8 = 16;
 pub(super) const META_POSITION: u8 = 17;
 /// `record` of `keys::meta`: [`ArrivalsRecord`].
 pub(super) const META_ARRIVALS: u8 = 18;
+
+/// Of a record with its key that is hashed in one piece.
+const COPIED_BYTES_MAX: usize = 1000;
 
 /// The group's identity; written by its first command.
 #[derive(Clone, PartialEq, Message)]
@@ -198,10 +201,13 @@ pub(crate) fn decode(bytes: Bytes) -> Result<Record, caucus_engine::Error> {
 
 /// The share of one live record in its vnode's hash.
 pub(crate) fn hash(key: &[u8], record: &[u8]) -> u128 {
+    let parts = [&(key.len() as u32).to_le_bytes(), key, record];
+    // To copy a small one costs less than the state of a hash that takes pieces.
+    if key.len() + record.len() <= COPIED_BYTES_MAX {
+        return xxh3_128(&parts.concat());
+    }
     let mut hash = Xxh3::new();
-    hash.update(&(key.len() as u32).to_le_bytes());
-    hash.update(key);
-    hash.update(record);
+    parts.iter().for_each(|part| hash.update(part));
     hash.digest128()
 }
 
@@ -296,5 +302,16 @@ mod tests {
             ]
         );
         assert_eq!(hash(b"key", b"record"), 0x18478109c7ce786d00c2cd038ced8247);
+    }
+
+    #[test]
+    fn a_hash_is_that_of_the_pieces_at_each_size() {
+        for size in 0..COPIED_BYTES_MAX + 10 {
+            let record: Vec<u8> = (0..size).map(|at| at as u8).collect();
+            let mut pieces = Xxh3::new();
+            pieces.update(b"\x03\0\0\0key");
+            pieces.update(&record);
+            assert_eq!(hash(b"key", &record), pieces.digest128(), "{size}");
+        }
     }
 }

@@ -8,12 +8,12 @@
 //! Two generations instead of an exact order of use: a hit in the older one moves to the younger, and
 //! when that is full the older one goes.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
 use caucus_api::shard::Record;
-use xxhash_rust::xxh3::Xxh3DefaultBuilder;
+use foldhash::HashMap;
 
 use super::directories::Directories;
 
@@ -46,27 +46,26 @@ pub(super) struct CachedRecord {
 #[derive(Default)]
 struct Generation {
     /// `None`: there is no such key.
-    keys: HashMap<Box<[u8]>, Option<CachedRecord>, Xxh3DefaultBuilder>,
+    keys: HashMap<Box<[u8]>, Option<CachedRecord>>,
     /// Bytes of the records in it.
     bytes: usize,
 }
 
 impl Generation {
-    /// Takes the bytes of a record into the account, or out of the record.
-    fn admit(&mut self, known: &mut Option<CachedRecord>, replaced: usize) {
-        self.bytes -= replaced;
-        let size = size(known);
-        if size <= RECORD_BYTES_MAX && self.bytes + size <= GENERATION_BYTES_MAX {
-            self.bytes += size;
-        } else if let Some(known) = known {
-            known.stored = None;
-        }
-    }
-
     fn remove(&mut self, key: &[u8]) -> Option<(Box<[u8]>, Option<CachedRecord>)> {
         let (key, known) = self.keys.remove_entry(key)?;
         self.bytes -= size(&known);
         Some((key, known))
+    }
+}
+
+/// Takes the bytes of a record into the account of a generation, or out of the record.
+fn admit(bytes: &mut usize, known: &mut Option<CachedRecord>) {
+    let size = size(known);
+    if size <= RECORD_BYTES_MAX && *bytes + size <= GENERATION_BYTES_MAX {
+        *bytes += size;
+    } else if let Some(known) = known {
+        known.stored = None;
     }
 }
 
@@ -126,12 +125,10 @@ impl RecordCache {
         directories
             .expect("no panic under this lock")
             .set(key, stored);
-        if let Some(before) = self.young.keys.get(key) {
-            let replaced = size(before);
-            self.young.admit(&mut known, replaced);
-            if let Some(before) = self.young.keys.get_mut(key) {
-                *before = known;
-            }
+        if let Some(before) = self.young.keys.get_mut(key) {
+            self.young.bytes -= size(before);
+            admit(&mut self.young.bytes, &mut known);
+            *before = known;
             return;
         }
         let key = match self.old.remove(key) {
@@ -146,7 +143,7 @@ impl RecordCache {
         if self.young.keys.len() >= GENERATION_KEYS_MAX {
             self.old = std::mem::take(&mut self.young);
         }
-        self.young.admit(&mut known, 0);
+        admit(&mut self.young.bytes, &mut known);
         self.young.keys.insert(key, known);
     }
 }

@@ -32,7 +32,7 @@ pub struct ReplicaView {
     records: KnownRecords,
     hash: Mutex<Hashed>,
     /// Never shrinks but when the state is read anew.
-    occupied: Mutex<VnodeSet>,
+    occupied: Mutex<Arc<VnodeSet>>,
     /// The last move by which the group got vnodes.
     taken: AtomicU64,
     moves: Mutex<MovesHere>,
@@ -217,19 +217,19 @@ impl ReplicaView {
 
     /// Vnodes that hold keys or did as far as that isn't compacted, and perhaps some more. Read it *after* taking an engine snapshot: it
     /// is raised before the engine has what makes a vnode occupied.
-    pub fn occupied(&self) -> VnodeSet {
+    pub fn occupied(&self) -> Arc<VnodeSet> {
         self.lock_occupied().clone()
     }
 
     pub(super) fn set_occupied(&self, occupied: VnodeSet) {
-        *self.lock_occupied() = occupied;
+        *self.lock_occupied() = Arc::new(occupied);
     }
 
     pub(super) fn occupy(&self, vnode: Vnode) {
-        self.lock_occupied().insert(vnode);
+        Arc::make_mut(&mut self.lock_occupied()).insert(vnode);
     }
 
-    fn lock_occupied(&self) -> std::sync::MutexGuard<'_, VnodeSet> {
+    fn lock_occupied(&self) -> std::sync::MutexGuard<'_, Arc<VnodeSet>> {
         self.occupied.lock().expect("no panic under this lock")
     }
 

@@ -4,12 +4,11 @@
 //! looked at, and changed, by this one entry, as those of a transaction of its group alone. What stays is the record of
 //! the decision, until all have confirmed it.
 
-use caucus_api::shard::{Prepare, PreparedTxn, Settle, Write};
+use caucus_api::shard::{PreparedTxn, Settle, Write};
 use caucus_engine::Error;
 use caucus_raft::Txn;
 
 use super::machine::{GroupState, Refusal, Verdict};
-use super::record::DedupRecord;
 use super::transact::outcome;
 use super::txn::{self, Trouble};
 
@@ -20,7 +19,6 @@ impl GroupState {
         write: &Write,
         settle: &Settle,
         revision: u64,
-        executed: &mut DedupRecord,
     ) -> Result<Verdict, Error> {
         let refused = |refusal| Ok(Verdict::Refused(refusal));
         let Some(prepare) = &settle.prepare else {
@@ -38,10 +36,10 @@ impl GroupState {
             return refused(refusal);
         }
         let id = write.id.unwrap_or_default();
-        if let Some(verdict) = self.seen(&id, write.fingerprint, executed) {
+        if let Some(verdict) = self.seen(&id, write.fingerprint) {
             return Ok(verdict);
         }
-        let refusal = self.is_in_the_way(&txn::read_write_set(tree), revision);
+        let refusal = self.is_in_the_way(|| txn::read_write_set(tree), revision);
         if let Some(refusal) = refusal.or_else(|| self.is_full()) {
             return refused(refusal);
         }
@@ -53,15 +51,12 @@ impl GroupState {
         };
         self.install(txn, &routing, written, revision)?;
         let did = (home, outcome(revision));
-        self.remember(txn, &id, write.fingerprint, did, executed);
+        self.remember(txn, &id, write.fingerprint, did);
         let decided = PreparedTxn {
             id: write.id,
             key: write.key.clone(),
             // Whoever ends it needs to know the others, and not what they do.
-            prepare: Some(Prepare {
-                txn: None,
-                ..prepare.clone()
-            }),
+            prepare: Some(txn::without_tree(prepare)),
             attempt: prepare.attempt,
             priority: prepare.priority,
             floor: self.highest,

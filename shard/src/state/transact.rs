@@ -10,6 +10,7 @@
 //! while exactly that Prepare stands. So "no record in the coordinator" means aborted, and nothing has to
 //! be remembered of what was aborted. From format level 5 on the coordinator prepares nothing: `settle`.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -24,7 +25,6 @@ use caucus_ring::VnodeSet;
 
 use super::leases::LeaseChanges;
 use super::machine::{GroupState, Refusal, Verdict};
-use super::record::DedupRecord;
 use super::replica_view::Routing;
 use super::txn::{self, LocalStore, ReadWriteSet, Trouble, View};
 use super::versions::ReadAt;
@@ -46,20 +46,19 @@ impl GroupState {
         write: &Write,
         tree: &api::Txn,
         revision: u64,
-        executed: &mut DedupRecord,
     ) -> Result<Verdict, Error> {
         let (routing, vnodes) = match self.place(write, tree) {
             Ok(place) => place,
             Err(refusal) => return Ok(Verdict::Refused(refusal)),
         };
         let id = write.id.unwrap_or_default();
-        if let Some(verdict) = self.seen(&id, write.fingerprint, executed) {
+        if let Some(verdict) = self.seen(&id, write.fingerprint) {
             return Ok(verdict);
         }
         let verdict = self.execute_alone(txn, &routing, &vnodes, tree, revision)?;
         if let Verdict::Txn(_) = verdict {
             let did = (routing.home_vnode(&write.key), outcome(revision));
-            self.remember(txn, &id, write.fingerprint, did, executed);
+            self.remember(txn, &id, write.fingerprint, did);
         }
         Ok(verdict)
     }
@@ -109,8 +108,7 @@ impl GroupState {
         tree: &api::Txn,
         revision: u64,
     ) -> Result<Verdict, Error> {
-        let set = txn::read_write_set(tree);
-        if let Some(refusal) = self.is_in_the_way(&set, revision) {
+        if let Some(refusal) = self.is_in_the_way(|| txn::read_write_set(tree), revision) {
             return Ok(Verdict::Refused(refusal));
         }
         let evaluated = self.evaluate(txn, routing, vnodes, (tree, &[]), revision);
@@ -125,14 +123,21 @@ impl GroupState {
         self.highest = revision;
         Ok(Verdict::Txn(TxnDone {
             revision,
-            answers: txn::merge_answers(tree, &path, vec![answers]),
+            answers: match self.is_asked {
+                true => txn::merge_answers(tree, &path, vec![answers]),
+                false => Vec::new(),
+            },
             path,
             ..TxnDone::default()
         }))
     }
 
-    /// The reason why a transaction can't be executed as of a revision.
-    pub(super) fn is_in_the_way(&self, set: &ReadWriteSet, revision: u64) -> Option<Refusal> {
+    /// The reason why a transaction can't be executed as of a revision. `set` isn't asked for while nothing is locked.
+    pub(super) fn is_in_the_way<S: Borrow<ReadWriteSet>>(
+        &self,
+        set: impl FnOnce() -> S,
+        revision: u64,
+    ) -> Option<Refusal> {
         if revision <= self.highest {
             return Some(Refusal::Overtaken);
         }
@@ -213,6 +218,7 @@ impl GroupState {
             occupied,
             compacted: self.compacted,
             cache: Some(&self.cache),
+            records: None,
             is_asked: self.is_asked,
             leases: Some(self.published.leases()),
         }
@@ -243,7 +249,6 @@ impl GroupState {
         write: &Write,
         prepare: &Prepare,
         revision: u64,
-        executed: &DedupRecord,
     ) -> Result<Verdict, Error> {
         let (routing, tree, vnodes) = match self.part_of(write, prepare) {
             Ok(part) => part,
@@ -262,7 +267,7 @@ impl GroupState {
         };
         let is_new = self.attempts.get(attempt).is_none();
         let set = txn::read_write_set(tree);
-        if is_new && let Some(verdict) = self.hinders(write, prepare, &set, revision, executed) {
+        if is_new && let Some(verdict) = self.hinders(write, prepare, &set, revision) {
             return Ok(verdict);
         }
         let part = match self.look(txn, &routing, &vnodes, tree, revision) {
@@ -302,15 +307,14 @@ impl GroupState {
         prepare: &Prepare,
         set: &ReadWriteSet,
         revision: u64,
-        executed: &DedupRecord,
     ) -> Option<Verdict> {
         let id = write.id.unwrap_or_default();
         if prepare.coordinator == self.group
-            && let Some(verdict) = self.seen(&id, write.fingerprint, executed)
+            && let Some(verdict) = self.seen(&id, write.fingerprint)
         {
             return Some(verdict);
         }
-        let refusal = self.is_in_the_way(set, revision);
+        let refusal = self.is_in_the_way(|| set, revision);
         let refusal = refusal.or_else(|| self.is_full());
         refusal.map(Verdict::Refused)
     }
@@ -346,7 +350,6 @@ impl GroupState {
         txn: &mut Txn,
         decide: &Decide,
         revision: u64,
-        executed: &mut DedupRecord,
     ) -> Result<Verdict, Error> {
         let Some(attempt) = self.attempts.get(decide.attempt).cloned() else {
             return Ok(Verdict::Refused(Refusal::Aborted));
@@ -365,7 +368,7 @@ impl GroupState {
             return Ok(Verdict::Refused(Refusal::Overtaken));
         }
         let id = attempt.id.unwrap_or_default();
-        let seen = self.seen(&id, attempt.fingerprint, executed);
+        let seen = self.seen(&id, attempt.fingerprint);
         if seen.is_some() {
             // Executed in another way since it was prepared, or given up by its session: an id executes
             // once, and what is remembered of it is the same after a restart. The driver begins anew,
@@ -377,7 +380,7 @@ impl GroupState {
         if let Some(routing) = self.routing.clone() {
             let home = routing.home_vnode(&attempt.key);
             let did = (home, outcome(revision));
-            self.remember(txn, &id, attempt.fingerprint, did, executed);
+            self.remember(txn, &id, attempt.fingerprint, did);
         }
         let path = decide.path.clone();
         self.attempts

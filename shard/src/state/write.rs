@@ -193,7 +193,10 @@ impl Effects<'_> {
             stored: Some(bytes.clone()),
         };
         self.cache.set(key, Some(known));
-        self.txn.put(at, bytes);
+        match came {
+            0 => self.txn.put(at, bytes),
+            _ => self.txn.create(at, bytes),
+        }
         Ok(())
     }
 
@@ -239,13 +242,14 @@ impl Effects<'_> {
         if old == new {
             return;
         }
+        self.published.leases().reattached(old, new);
         let storage = self.txn.storage();
         if old != 0 {
             self.txn.delete(keys::attached(storage, old, key));
         }
         if new != 0 {
             self.txn
-                .put(keys::attached(storage, new, key), Bytes::new());
+                .create(keys::attached(storage, new, key), Bytes::new());
         }
     }
 

@@ -265,7 +265,10 @@ impl TxnCoordinator {
         let (revision, path) = (decided.revision, decided.path.clone());
         let forgotten = decided.forgotten;
         // Commits go on after the client's time is up.
-        let (this, context) = (self.clone(), (write.clone(), prepare.clone(), path.clone()));
+        let (this, context) = (
+            self.clone(),
+            (write.clone(), txn::without_tree(prepare), path.clone()),
+        );
         let committing = tokio::spawn(async move {
             let (write, prepare, path) = context;
             this.commit_others(&write, &prepare, attempt, revision, &path)

@@ -63,7 +63,7 @@ impl TxnCoordinator {
         let this = self.clone();
         tokio::spawn(async move {
             let begun = Instant::now();
-            let end = this.attempts(&write, &prepare, guess, job.deadline).await;
+            let end = this.attempts(&write, prepare, guess, job.deadline).await;
             // Who was refused as too old must learn how old.
             let highest = this.parts.replica.published.highest();
             job.caller.at_least = job.caller.at_least.max(highest);
@@ -79,19 +79,19 @@ impl TxnCoordinator {
     async fn attempts(
         &self,
         write: &Write,
-        prepare: &Prepare,
+        prepare: Prepare,
         guess: bool,
         deadline: Instant,
     ) -> Option<End> {
         let mut asked = Prepare {
             guess,
             waits: prepare.participants.len() == 2,
-            ..prepare.clone()
+            ..prepare
         };
         loop {
             let replica = &self.parts.replica;
             let rules_version = write.rules_version;
-            if guess && fails_here(&replica.group, &replica.published, rules_version, prepare) {
+            if guess && fails_here(&replica.group, &replica.published, rules_version, &asked) {
                 return None;
             }
             match self.settle_once(write, &mut asked, deadline).await {
@@ -174,12 +174,7 @@ impl TxnCoordinator {
         let tree = prepare.txn.as_ref().zip(txn::share(prepare, group));
         Ok(Prepare {
             txn: tree.map(|(tree, vnodes)| txn::for_owner(tree, &vnodes, routing)),
-            coordinator: prepare.coordinator,
-            attempt: prepare.attempt,
-            priority: prepare.priority,
-            participants: prepare.participants.clone(),
-            waits: prepare.waits,
-            guess: prepare.guess,
+            ..txn::without_tree(prepare)
         })
     }
 

@@ -89,6 +89,7 @@ fn look(
         occupied: &occupied,
         compacted: published.compacted(),
         cache: None,
+        records: Some(published.records()),
         is_asked: true,
         leases: None,
     };

@@ -1,6 +1,8 @@
 //! Changing the state of one replica.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -17,7 +19,39 @@ pub struct Txn {
 }
 
 /// In the order of keys: scans need it, and a batch in order enters the engine faster.
-type Changes = BTreeMap<Bytes, Option<Bytes>>;
+type Changes = BTreeMap<Key, Change>;
+
+#[derive(Default)]
+struct Change {
+    /// `None`: the key is removed.
+    value: Option<Bytes>,
+    /// The engine doesn't have the key.
+    is_new: bool,
+}
+
+/// A key that is ordered as its bytes are. Most comparisons end with the first of them, which are at hand.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    /// Filled up with zeros.
+    first: u64,
+    bytes: Bytes,
+}
+
+impl From<Bytes> for Key {
+    fn from(bytes: Bytes) -> Key {
+        let first = std::array::from_fn(|at| bytes.get(at).copied().unwrap_or(0));
+        Key {
+            first: u64::from_be_bytes(first),
+            bytes,
+        }
+    }
+}
+
+impl Borrow<[u8]> for Key {
+    fn borrow(&self) -> &[u8] {
+        &self.bytes
+    }
+}
 
 impl Txn {
     /// No changes yet.
@@ -44,30 +78,46 @@ impl Txn {
     /// The value of a key, with the changes so far.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         match self.changes.get(key) {
-            Some(changed) => Ok(changed.clone()),
+            Some(changed) => Ok(changed.value.clone()),
             None => self.view.get(key),
         }
     }
 
     /// Sets a key.
     pub fn put(&mut self, key: Bytes, value: impl Into<Bytes>) {
-        let value = value.into();
+        self.set(key, value.into(), false);
+    }
+
+    /// Sets a key that is known to have no value. If it is removed again within the batch, as locks and the records of
+    /// requests are, the engine never hears of it.
+    pub fn create(&mut self, key: Bytes, value: impl Into<Bytes>) {
+        self.set(key, value.into(), true);
+    }
+
+    fn set(&mut self, key: Bytes, value: Bytes, is_new: bool) {
         self.bytes += key.len() + value.len();
-        self.changes.insert(key, Some(value));
+        let first = Change {
+            value: None,
+            is_new,
+        };
+        self.changes.entry(key.into()).or_insert(first).value = Some(value);
     }
 
     /// Removes a key.
     pub fn delete(&mut self, key: Bytes) {
-        self.changes.insert(key, None);
+        match self.changes.entry(key.into()) {
+            Entry::Occupied(change) if change.get().is_new => _ = change.remove(),
+            change => change.or_default().value = None,
+        }
     }
 
     /// Each key once, with its last value.
     pub fn into_batch(self) -> WriteBatch {
-        let mut batch = WriteBatch::new();
-        for (key, value) in self.changes {
-            match value {
-                Some(value) => batch.put(Space::State, key, value),
-                None => batch.delete(Space::State, key),
+        let mut batch = WriteBatch::with_capacity(self.changes.len() + 1);
+        for (key, change) in self.changes {
+            match change.value {
+                Some(value) => batch.put(Space::State, key.bytes, value),
+                None => batch.delete(Space::State, key.bytes),
             }
         }
         batch
@@ -141,15 +191,15 @@ impl Overlaid<'_> {
             Direction::Forward => {
                 let start = from.unwrap_or(start);
                 let mut rest = self.changes.range::<[u8], _>((start, Bound::Unbounded));
-                let next = rest.next()?;
-                let inside = self.end.as_ref().is_none_or(|end| next.0 < end);
-                inside.then_some(next)
+                let (key, change) = rest.next()?;
+                let inside = self.end.as_ref().is_none_or(|end| key.bytes < end);
+                inside.then_some((&key.bytes, &change.value))
             }
             Direction::Reverse => {
                 let end = from.unwrap_or(end);
                 let mut rest = self.changes.range::<[u8], _>((Bound::Unbounded, end));
-                let next = rest.next_back()?;
-                (next.0 >= &self.start).then_some(next)
+                let (key, change) = rest.next_back()?;
+                (key.bytes >= self.start).then_some((&key.bytes, &change.value))
             }
         }
     }

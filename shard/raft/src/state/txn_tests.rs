@@ -81,3 +81,38 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn only_what_came_and_went_within_a_batch_is_left_out_of_it() {
+    let mut txn = Txn::new(StateView::new(Arc::new(MemoryEngine::new()), 1));
+    txn.create(key(1), "came");
+    txn.put(key(1), "changed");
+    txn.delete(key(1));
+    // The engine has this one.
+    txn.delete(key(2));
+    txn.create(key(2), "again");
+    txn.delete(key(2));
+    txn.create(key(3), "stays");
+    assert_eq!(txn.get(&key(1)).unwrap(), None);
+    let mut expected = WriteBatch::new();
+    expected.delete(Space::State, key(2));
+    expected.put(Space::State, key(3), "stays");
+    assert_eq!(txn.into_batch(), expected);
+}
+
+#[test]
+fn keys_are_ordered_as_their_bytes() {
+    let keys = [
+        "",
+        "\0",
+        "a",
+        "a\0",
+        "a\0b",
+        "abcdefgh",
+        "abcdefgh\0",
+        "abcdefghi",
+        "b",
+    ];
+    let keys = keys.map(|key| Key::from(Bytes::from(key)));
+    assert!(keys.is_sorted_by(|one, next| one < next));
+}

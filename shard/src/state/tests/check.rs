@@ -87,6 +87,11 @@ pub(super) fn check(rig: &Rig, history: &History) -> Result<(), String> {
         let (found, more) = found.map_err(|error| error.to_string())?;
         let attached = model.keys.iter().filter(|(_, record)| record.lease == id);
         let attached: Vec<Bytes> = attached.map(|(key, _)| key.clone()).collect();
+        same!(
+            rig.published.leases().keys(id),
+            attached.len() as u64,
+            "how many are attached"
+        );
         same!((found, more), (attached, false), "what is attached");
     }
     check_standing(rig, history)

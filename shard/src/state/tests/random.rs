@@ -112,7 +112,7 @@ pub(super) fn is_the_models(
     for key in past.filter(|key| key[0] == state_kind::HISTORY) {
         wanted.insert(Vnode(u16::from_be_bytes([key[1], key[2]])));
     }
-    same!(again.published.occupied(), wanted, "what is occupied");
+    same!(*again.published.occupied(), wanted, "what is occupied");
     Ok(())
 }
 

@@ -33,6 +33,13 @@ fn look(compare: &Compare, view: &View<'_>) -> Result<Compared, Trouble> {
     let Some(span) = &compare.span else {
         return Ok(Compared::default());
     };
+    if !span.range {
+        let found = view.read_key(&span.start, None)?;
+        return Ok(Compared {
+            keys: u64::from(found.is_some()),
+            failed: found.is_some_and(|record| !holds_of(compare, &record)),
+        });
+    }
     let found = view.collect(span, None, None)?;
     Ok(Compared {
         keys: found.len() as u64,

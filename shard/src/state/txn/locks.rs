@@ -5,10 +5,12 @@
 //! refused; the leader lets the older of two wait and the younger give up (Rosenkrantz, Stearns and Lewis,
 //! System Level Concurrency Control for Distributed Database Systems, 1978).
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_planted as planted;
+use foldhash::{HashMap, HashMapExt};
 
 /// The keys and ranges that one operation touches.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -128,7 +130,7 @@ pub(crate) struct Locks {
 struct Held {
     priority: u64,
     floor: u64,
-    set: ReadWriteSet,
+    set: Arc<ReadWriteSet>,
     /// See [`Locks::ends`].
     is_ending: bool,
 }
@@ -147,7 +149,14 @@ impl Locks {
         self.held.is_empty()
     }
 
-    pub(crate) fn lock(&mut self, attempt: u64, priority: u64, floor: u64, set: ReadWriteSet) {
+    pub(crate) fn lock(
+        &mut self,
+        attempt: u64,
+        priority: u64,
+        floor: u64,
+        set: impl Into<Arc<ReadWriteSet>>,
+    ) {
+        let set = set.into();
         // Readers may not have been told yet that it ended when it stands again.
         self.unlock(attempt);
         for key in set.keys.keys() {

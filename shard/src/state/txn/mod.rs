@@ -31,7 +31,7 @@ pub(crate) use execute::{answer, answer_decided, first_problem, problems, would_
 pub use locks::Holder;
 pub(crate) use locks::{Locks, ReadWriteSet};
 pub(crate) use merge::{known, merge_answers, merge_parts};
-pub(crate) use share::{for_owner, share};
+pub(crate) use share::{for_owner, share, without_tree};
 pub(crate) use tree::{attaching, check, chosen, has_compares, path, read_write_set, vnodes};
 pub(crate) use trial::troubles;
 pub(crate) use view::{LocalStore, Trouble, View};

@@ -14,6 +14,15 @@ pub(crate) fn share(prepare: &Prepare, group: u32) -> Option<VnodeSet> {
     VnodeSet::from_packed(&own.vnodes).ok()
 }
 
+/// Who has a part in an attempt, without what they do.
+pub(crate) fn without_tree(prepare: &Prepare) -> Prepare {
+    Prepare {
+        txn: None,
+        participants: prepare.participants.clone(),
+        ..*prepare
+    }
+}
+
 /// A transaction as the owner of some vnodes needs it: without the values that others store. All else says who has to wait
 /// for it, and which way it takes.
 pub(crate) fn for_owner(txn: &Txn, vnodes: &VnodeSet, routing: &Routing) -> Txn {

@@ -12,6 +12,7 @@ use caucus_engine::{Error, Reader, keys};
 use caucus_ring::{Vnode, VnodeSet};
 
 use crate::state::directories;
+use crate::state::known_records::KnownRecords;
 use crate::state::leases::{self, LeaseChanges, LeaseTable};
 use crate::state::record;
 use crate::state::record_cache::RecordCache;
@@ -73,6 +74,8 @@ pub(crate) struct LocalStore<'a> {
     pub(crate) compacted: u64,
     /// Records used last, as they are in `reader`; `None` where nobody keeps them.
     pub(crate) cache: Option<&'a RecordCache>,
+    /// The same as readers have them, for who reads the engine itself and no snapshot of it.
+    pub(crate) records: Option<&'a KnownRecords>,
     /// Whether somebody waits for the answers: what is read for them alone needn't be read otherwise.
     pub(crate) is_asked: bool,
     /// The leases as they are; `None` where the past is read: what was done to them then was possible.
@@ -93,7 +96,11 @@ impl LocalStore<'_> {
             }
             Some(Some(_)) | None => {}
         }
-        versions::get(self.reader, self.storage, vnode, key, when)
+        let read = || versions::get(self.reader, self.storage, vnode, key, when);
+        match self.records.filter(|_| when == ReadAt::Now) {
+            Some(records) => records.get(self.storage, key, read),
+            None => read(),
+        }
     }
 }
 
@@ -236,7 +243,11 @@ impl<'a> View<'a> {
     }
 
     /// The record of a key, if it is this group's, as the transaction sees it or as it was.
-    fn read_key(&self, key: &Bytes, was: Option<ReadAt>) -> Result<Option<Record>, Trouble> {
+    pub(super) fn read_key(
+        &self,
+        key: &Bytes,
+        was: Option<ReadAt>,
+    ) -> Result<Option<Record>, Trouble> {
         let Some(vnode) = self.mine(key) else {
             return Ok(None);
         };
@@ -355,7 +366,7 @@ impl<'a> View<'a> {
             return Ok(Some(leases::answered_before(step, self.revision)));
         };
         let (store, written) = (&self.store, &self.written);
-        let has_keys = || has_keys(store, written, step.id);
+        let has_keys = || has_keys(store, written, step.id, table.keys(step.id));
         let stepped = self.leases.step(table, step, self.revision, has_keys)?;
         let (lease, open) = stepped.map_err(Trouble::problem)?;
         Ok(Some(LeaseStepped {
@@ -382,18 +393,25 @@ impl<'a> View<'a> {
     }
 }
 
-/// Whether keys of this group are attached to a lease when what is written has taken the place of what was.
+/// Whether keys of this group are attached to a lease when what is written has taken the place of what was. `attached`: so
+/// many were before.
 fn has_keys(
     store: &LocalStore<'_>,
     written: &BTreeMap<Bytes, Option<Record>>,
     lease: u64,
+    attached: u64,
 ) -> Result<bool, Error> {
     let names = |record: &Option<Record>| record.as_ref().is_some_and(|r| r.lease == lease);
     if written.values().any(names) {
         return Ok(true);
     }
-    // One more than are written: at least one of them isn't, if there are so many.
-    let limit = written.len() + 1;
-    let (attached, _) = leases::attached(store.reader, store.storage, lease, b"", limit)?;
-    Ok(attached.iter().any(|key| !written.contains_key(key)))
+    let mut left = 0;
+    for key in written.keys() {
+        if left == attached {
+            break;
+        }
+        let before = store.get(store.routing.vnode(key), key, ReadAt::Now)?;
+        left += u64::from(names(&before));
+    }
+    Ok(left < attached)
 }
