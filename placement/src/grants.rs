@@ -50,6 +50,8 @@ struct Memory {
     step: u64,
     /// A raise is under way since `last` was here.
     raising: Option<u64>,
+    /// Questions wait for a raise.
+    is_short: bool,
 }
 
 /// The memory of the term that was confirmed last, if there is one.
@@ -87,6 +89,7 @@ impl Grants {
             limit: ceiling,
             step: STEP_MIN,
             raising: None,
+            is_short: false,
         });
         true
     }
@@ -100,6 +103,15 @@ impl Grants {
         let first = memory.last + 1;
         memory.last += u64::from(count);
         Some(Block { first, count })
+    }
+
+    /// Whether revisions may be granted in a term with nobody there to see to a raise, and without taking them from who waits
+    /// for one.
+    pub(crate) fn has_plenty(&self, term: u64) -> bool {
+        let has = |memory: Memory| {
+            memory.term == term && !memory.is_short && memory.left() >= memory.step / 2
+        };
+        self.memory.is_some_and(has)
     }
 
     /// The term that it remembers.
@@ -117,6 +129,7 @@ impl Grants {
     #[must_use]
     pub(crate) fn raise(&mut self, wanted: u64) -> Option<Raise> {
         let memory = self.memory.as_mut()?;
+        memory.is_short = wanted > 0;
         let left = memory.left();
         if memory.raising.is_some() || (left >= wanted && left >= memory.step / 2) {
             return None;

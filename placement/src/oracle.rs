@@ -9,9 +9,11 @@
 //! A round confirms leadership for the questions that were there before it began; who comes meanwhile
 //! waits for the next. The ceiling is raised in the background long before it is reached, so a grant
 //! waits for the log only under a new leader whose first raise isn't applied yet.
+//!
+//! A question that has brought its confirmation along passes the queue, unless the ceiling needs looking after.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use caucus_planted as planted;
@@ -66,15 +68,50 @@ struct Question {
     answer: Answer,
 }
 
+/// What is granted from, in rounds and beside them.
+struct Stock {
+    grants: Mutex<Grants>,
+    meters: metrics::Oracle,
+}
+
+impl Stock {
+    fn grants(&self) -> MutexGuard<'_, Grants> {
+        self.grants.lock().expect("no panic under this lock")
+    }
+
+    /// Answers a question that has waited so long; `None`: the limit is too low for it.
+    fn grant(&self, grants: &mut Grants, wanted: Wanted, waited: Duration) -> Option<Granted> {
+        let granted = match wanted {
+            Wanted::Block(count) => {
+                let block = grants.grant(count)?;
+                self.meters.granted.increment(count.into());
+                self.meters.grants.increment(1);
+                Granted::Block(block)
+            }
+            Wanted::Last => Granted::Last {
+                revision: grants.last_granted()?,
+                term: grants.term()?,
+            },
+        };
+        self.meters.grant_seconds.record(waited.as_secs_f64());
+        Some(granted)
+    }
+}
+
 /// The way to the oracle of this replica. It answers also where it doesn't lead.
 pub(crate) struct Oracle {
     queue: mpsc::Sender<Question>,
+    stock: Arc<Stock>,
     clock: Clock,
 }
 
 impl Oracle {
     pub(crate) fn start(parts: &PlacementParts, tasks: &TaskTracker) -> Oracle {
         let (queue, waiting) = mpsc::channel(QUEUE_MAX);
+        let stock = Arc::new(Stock {
+            grants: Mutex::default(),
+            meters: metrics::Oracle::new(),
+        });
         let rounds = Rounds {
             group: parts.group.clone(),
             view: parts.view.clone(),
@@ -82,16 +119,25 @@ impl Oracle {
             queue: waiting,
             arrived: Vec::new(),
             waiting: VecDeque::new(),
-            grants: Grants::default(),
+            stock: stock.clone(),
             raising: None,
             tasks: tasks.clone(),
-            meters: metrics::Oracle::new(),
         };
         tasks.spawn(rounds.run(parts.shutdown.clone()));
         Oracle {
             queue,
+            stock,
             clock: parts.clock.clone(),
         }
+    }
+
+    /// Answers a question for which leadership is confirmed already; `None`: it is one for a round.
+    pub(crate) fn grant_at_once(&self, wanted: Wanted, confirmed: Confirmed) -> Option<Granted> {
+        let mut grants = self.stock.grants();
+        if !grants.has_plenty(confirmed.term) {
+            return None;
+        }
+        self.stock.grant(&mut grants, wanted, Duration::ZERO)
     }
 
     /// Queues a question at once.
@@ -121,11 +167,10 @@ struct Rounds {
     arrived: Vec<Question>,
     /// Those of the round; between rounds those for whom the limit is too low.
     waiting: VecDeque<Question>,
-    grants: Grants,
+    stock: Arc<Stock>,
     /// The raise under way; the task tells whether it was applied.
     raising: Option<(Raise, JoinHandle<bool>)>,
     tasks: TaskTracker,
-    meters: metrics::Oracle,
 }
 
 impl Rounds {
@@ -169,56 +214,58 @@ impl Rounds {
             self.waiting.extend(self.arrived.drain(..));
             self.round().await;
             let queued = self.queue.len() + self.waiting.len();
-            self.meters.queued.set(queued as f64);
+            self.stock.meters.queued.set(queued as f64);
         }
     }
 
     /// One confirmation for all that wait, begun after they arrived.
     async fn round(&mut self) {
         if !self.waiting.is_empty() {
-            self.meters.round_requests.record(self.waiting.len() as f64);
+            self.stock
+                .meters
+                .round_requests
+                .record(self.waiting.len() as f64);
         }
         let confirmed = match self.group.confirm().await {
             Ok(confirmed) => confirmed,
-            Err(error) => match self.grants.term() {
-                Some(term) if planted::is(planted::GRANTED_WITHOUT_QUORUM) => Confirmed { term },
-                Some(_) | None => return self.deny(&denied(error)),
-            },
+            Err(error) => {
+                let term = self.stock.grants().term();
+                match term {
+                    Some(term) if planted::is(planted::GRANTED_WITHOUT_QUORUM) => {
+                        Confirmed { term }
+                    }
+                    Some(_) | None => return self.deny(&denied(error)),
+                }
+            }
         };
         if planted::is(planted::CONFIRMED_BY_EARLIER_ROUND) {
             let late = std::iter::from_fn(|| self.queue.try_recv().ok());
             self.waiting.extend(late);
         }
         let view = &self.view;
-        if !self.grants.confirmed(confirmed.term, || view.applied()) {
+        if !self
+            .stock
+            .grants()
+            .confirmed(confirmed.term, || view.applied())
+        {
             return self.deny(&Denied::NotLeader { leader: None });
         }
-        self.answer(confirmed.term);
+        self.answer();
         self.raise();
     }
 
     /// Answers in the order of arrival, up to the first whose block is too large for the limit.
-    fn answer(&mut self, term: u64) {
+    fn answer(&mut self) {
         let now = (self.clock)();
-        while let Some(question) = self.waiting.front() {
-            let granted = match question.wanted {
-                Wanted::Block(count) => self.grants.grant(count).map(Granted::Block),
-                Wanted::Last => {
-                    let last = self.grants.last_granted();
-                    last.map(|revision| Granted::Last { revision, term })
-                }
-            };
-            let Some(granted) = granted else { return };
-            let Some(question) = self.waiting.pop_front() else {
-                return;
-            };
-            if let Granted::Block(block) = granted {
-                self.meters.granted.increment(block.count.into());
-                self.meters.grants.increment(1);
+        while let Some(question) = self.waiting.pop_front() {
+            let waited = now.saturating_sub(question.arrived);
+            let granted = self
+                .stock
+                .grant(&mut self.stock.grants(), question.wanted, waited);
+            match granted {
+                Some(granted) => (question.answer)(Ok(granted)),
+                None => return self.waiting.push_front(question),
             }
-            let took = now.saturating_sub(question.arrived);
-            self.meters.grant_seconds.record(took.as_secs_f64());
-            (question.answer)(Ok(granted));
         }
     }
 
@@ -228,7 +275,7 @@ impl Rounds {
             Wanted::Last => 0,
         });
         let wanted = wanted.sum();
-        let Some(raise) = self.grants.raise(wanted) else {
+        let Some(raise) = self.stock.grants().raise(wanted) else {
             if self.raising.is_none() {
                 // Not one revision is left above the limit.
                 self.deny(&Denied::Unavailable("no revisions are left".to_owned()));
@@ -250,11 +297,11 @@ impl Rounds {
 
     fn raise_ended(&mut self, raise: Raise, applied: bool) {
         if applied {
-            self.meters.raised.increment(1);
-            self.grants.raised(raise);
+            self.stock.meters.raised.increment(1);
+            self.stock.grants().raised(raise);
         } else {
-            self.meters.raise_failed.increment(1);
-            self.grants.raise_failed(raise);
+            self.stock.meters.raise_failed.increment(1);
+            self.stock.grants().raise_failed(raise);
             self.deny(&Denied::Unavailable(
                 "the ceiling of revisions could not be raised".to_owned(),
             ));

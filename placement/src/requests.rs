@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_api::placement::error::Code;
 use caucus_api::placement::{
-    self, AccountsSince, Activate, Activated, ChangeNews, Error, FollowMap, LastGrantedIs, Leading,
-    Map, MemberIs, MoveNews, Operate, Register, Registered, Report, Request, Response, Retire,
-    RulesNews,
+    self, AccountsSince, Activate, Activated, Backing, ChangeNews, Error, FollowMap, LastGrantedIs,
+    Leading, Map, MemberIs, MoveNews, Operate, Register, Registered, Report, Request, Response,
+    Retire, RulesNews,
 };
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_ring::{Epoch, GroupId, GroupState, NodeId, Roles};
@@ -24,7 +24,7 @@ const MAP_WAIT_MAX: Duration = Duration::from_secs(60);
 /// A request by who answers it.
 pub(crate) enum Question {
     /// The oracle's queue, in order of arrival.
-    Oracle(Wanted),
+    Oracle(Wanted, Option<Backing>),
     /// A task of its own.
     Other(Asked),
 }
@@ -55,9 +55,11 @@ pub(crate) fn sort(request: Request) -> Result<Question, Response> {
                     ask.count
                 )));
             }
-            return Ok(Question::Oracle(Wanted::Block(ask.count)));
+            return Ok(Question::Oracle(Wanted::Block(ask.count), ask.backing));
         }
-        Some(PlacementRequestBody::LastGranted(_)) => return Ok(Question::Oracle(Wanted::Last)),
+        Some(PlacementRequestBody::LastGranted(ask)) => {
+            return Ok(Question::Oracle(Wanted::Last, ask.backing));
+        }
         Some(PlacementRequestBody::FollowMap(follow)) => Asked::FollowMap(follow),
         Some(PlacementRequestBody::Register(register)) => Asked::Register(registration(register)?),
         Some(PlacementRequestBody::Report(report)) => Asked::Report(report),
@@ -96,7 +98,12 @@ fn registration(register: Register) -> Result<RegisterNode, Response> {
 }
 
 impl Placement {
-    pub(crate) fn ask_oracle(&self, wanted: Wanted, reply: impl FnOnce(Response) + Send + 'static) {
+    pub(crate) fn ask_oracle(
+        &self,
+        wanted: Wanted,
+        backing: Option<Backing>,
+        reply: impl FnOnce(Response) + Send + 'static,
+    ) {
         let this = self.me();
         let answer = move |result: Result<Granted, Denied>| {
             let response = match result {
@@ -127,7 +134,15 @@ impl Placement {
                 None => response,
             });
         };
-        self.oracle.ask(wanted, Box::new(answer));
+        let confirm = |Backing { term, replica }| {
+            self.group
+                .confirm_by(caucus_raft::Backing { term, replica })
+        };
+        let confirmed = backing.and_then(confirm);
+        match confirmed.and_then(|confirmed| self.oracle.grant_at_once(wanted, confirmed)) {
+            Some(granted) => answer(Ok(granted)),
+            None => self.oracle.ask(wanted, Box::new(answer)),
+        }
     }
 
     pub(crate) async fn answer(&self, asked: Asked) -> Response {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use caucus_api::placement::{Request, Response};
+use caucus_api::placement::{Backing, Request, Response};
 use caucus_peer::{Frame, Handler, Link, Service};
 use caucus_raft::{Group, Leadership};
 use prost::Message;
@@ -76,9 +76,9 @@ impl Placement {
     /// Answers a request of this process: the same as through a link, without the socket.
     pub async fn handle(&self, request: Request) -> Response {
         match requests::sort(request) {
-            Ok(Question::Oracle(wanted)) => {
+            Ok(Question::Oracle(wanted, backing)) => {
                 let (sender, answer) = oneshot::channel();
-                self.ask_oracle(wanted, move |response| {
+                self.ask_oracle(wanted, backing, move |response| {
                     // Whoever gave up meanwhile needs no answer.
                     let _ = sender.send(response);
                 });
@@ -94,6 +94,12 @@ impl Placement {
     /// Follows who leads the group, as this replica hears it.
     pub fn watch_leadership(&self) -> watch::Receiver<Leadership> {
         self.group.watch_leadership()
+    }
+
+    /// What this replica can say for the oracle now: see [`Group::backing`].
+    pub fn backing(&self) -> Option<Backing> {
+        let caucus_raft::Backing { term, replica } = self.group.backing()?;
+        Some(Backing { term, replica })
     }
 
     /// The replica that it is a part of.
@@ -132,8 +138,10 @@ impl Placement {
     fn take(&self, link: &Arc<Link>, frame: Frame, request: Request) {
         let to = link.clone();
         let asked = match requests::sort(request) {
-            Ok(Question::Oracle(wanted)) => {
-                return self.ask_oracle(wanted, move |response| reply(&to, &frame, &response));
+            Ok(Question::Oracle(wanted, backing)) => {
+                return self.ask_oracle(wanted, backing, move |response| {
+                    reply(&to, &frame, &response)
+                });
             }
             Ok(Question::Other(asked)) => asked,
             Err(invalid) => return reply(link, &frame, &invalid),

@@ -136,7 +136,7 @@ impl Router {
     }
 
     async fn ask_oracle(&self, deadline: Instant) -> Result<Revision, Error> {
-        let question = PlacementRequestBody::LastGranted(LastGranted {});
+        let question = PlacementRequestBody::LastGranted(LastGranted::default());
         match self.shared.placement.ask(question, deadline).await {
             Ok(PlacementResponseBody::LastGranted(last)) => {
                 self.note(&last);

@@ -38,6 +38,12 @@ impl OwnPlacement {
         self.0.load()
     }
 
+    /// Lets the replica, whichever it is then, back what a client asks of the oracle.
+    pub(crate) fn back(self: &Arc<Self>, client: &PlacementClient) {
+        let own = Arc::downgrade(self);
+        client.back_by(move || own.upgrade()?.now().as_ref()?.backing());
+    }
+
     pub(crate) fn set(&self, placement: Option<Arc<Placement>>) {
         self.0.store(placement);
     }

@@ -129,10 +129,12 @@ async fn ask_own(
     own: Option<&Placement>,
     question: &PlacementRequestBody,
 ) -> Option<PlacementResponseBody> {
+    let is_for_leader = matches!(question, PlacementRequestBody::Ask(_));
+    let own = own.filter(|own| !is_for_leader || own.group().leadership().here)?;
     let request = Request {
         body: Some(question.clone()),
     };
-    match own?.handle(request).await.body {
+    match own.handle(request).await.body {
         Some(PlacementResponseBody::Error(_)) | None => None,
         Some(answer) => Some(answer),
     }

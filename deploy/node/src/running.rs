@@ -118,6 +118,7 @@ impl Node {
         let client = PlacementClient::new(peers.clone(), PlacementOptions::default(), seeds);
         client.learn(book.placement().iter().map(String::as_str));
         let placement = Arc::<OwnPlacement>::default();
+        placement.back(&client);
         let dispatch = Dispatch::new(
             host.inbox(),
             peers.clone(),

@@ -53,6 +53,20 @@ fn a_new_term_grants_nothing_below_the_ceiling_it_found() {
 }
 
 #[test]
+fn nothing_passes_the_queue_while_the_ceiling_needs_looking_after() {
+    assert!(!Grants::default().has_plenty(0));
+    let mut grants = ready(1, 0);
+    assert!(grants.has_plenty(1) && !grants.has_plenty(2));
+    grants.grant(STEP as u32 / 2 + 1);
+    assert!(!grants.has_plenty(1), "a raise is due");
+    let raise = grants.raise(3 * STEP).unwrap();
+    grants.raised(raise);
+    assert!(!grants.has_plenty(1), "who has waited comes first");
+    assert_eq!(grants.raise(0), None);
+    assert!(grants.has_plenty(1));
+}
+
+#[test]
 fn re_election_keeps_nothing() {
     let mut grants = ready(1, 0);
     grants.grant(10);

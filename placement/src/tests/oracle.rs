@@ -28,7 +28,12 @@ async fn block(client: &PlacementClient, count: u32) -> u64 {
 }
 
 async fn last_granted(client: &PlacementClient) -> u64 {
-    match ask(client, PlacementRequestBody::LastGranted(LastGranted {})).await {
+    match ask(
+        client,
+        PlacementRequestBody::LastGranted(LastGranted::default()),
+    )
+    .await
+    {
         PlacementResponseBody::LastGranted(last) => last.revision,
         other => panic!("{other:?}"),
     }

@@ -1,12 +1,12 @@
 //! Questions to the placement group: finds its leader and stays with it.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::placement::error::Code;
-use caucus_api::placement::{Request, Response};
+use caucus_api::placement::{Ask, Backing, LastGranted, Request, Response};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_peer::{Peers, Service};
 use prost::Message;
@@ -46,6 +46,7 @@ struct Shared {
     seeds: Vec<String>,
     known: Mutex<Known>,
     leading: Latest,
+    backer: OnceLock<Box<dyn Fn() -> Option<Backing> + Send + Sync>>,
 }
 
 #[derive(Default)]
@@ -94,18 +95,30 @@ impl PlacementClient {
                 seeds,
                 known: Mutex::default(),
                 leading: Latest::default(),
+                backer: OnceLock::new(),
             }),
         };
         client.learn(std::iter::empty());
         client
     }
 
+    /// From now on each question to the oracle takes along what `backer` says when it is asked: the word of this node's own
+    /// replica, which saves the oracle a round. The first one stays.
+    pub fn back_by(&self, backer: impl Fn() -> Option<Backing> + Send + Sync + 'static) {
+        self.shared.backer.get_or_init(|| Box::new(backer));
+    }
+
     /// Asks the leader, wherever it is, until `deadline`.
     pub async fn ask(
         &self,
-        body: PlacementRequestBody,
+        mut body: PlacementRequestBody,
         deadline: Instant,
     ) -> Result<PlacementResponseBody, PlacementError> {
+        if let PlacementRequestBody::Ask(Ask { backing, .. })
+        | PlacementRequestBody::LastGranted(LastGranted { backing }) = &mut body
+        {
+            *backing = self.shared.backer.get().and_then(|backer| backer());
+        }
         let question = Bytes::from(Request { body: Some(body) }.encode_to_vec());
         let mut search = Search {
             asking: None,

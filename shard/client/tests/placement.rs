@@ -64,7 +64,7 @@ fn ask(
 ) -> tokio::task::JoinHandle<Result<PlacementResponseBody, PlacementError>> {
     let client = client.clone();
     tokio::spawn(async move {
-        let question = PlacementRequestBody::LastGranted(LastGranted {});
+        let question = PlacementRequestBody::LastGranted(LastGranted::default());
         client.ask(question, soon()).await
     })
 }
@@ -143,7 +143,7 @@ async fn refusals_are_final_and_deadlines_hold() {
     assert_eq!(asked.await.unwrap(), Err(refused));
 
     let deadline = Instant::now() + Duration::from_millis(20);
-    let question = PlacementRequestBody::LastGranted(LastGranted {});
+    let question = PlacementRequestBody::LastGranted(LastGranted::default());
     let error = client.ask(question, deadline).await.unwrap_err();
     assert!(matches!(error, PlacementError::Unavailable { .. }));
 }
@@ -161,7 +161,7 @@ async fn a_leader_that_falls_silent_is_left_by_questions_that_have_little_time()
     let mut asked = 0;
     while second.frames.is_empty() {
         assert!(asked < 50, "the silent one is asked for ever");
-        let question = PlacementRequestBody::LastGranted(LastGranted {});
+        let question = PlacementRequestBody::LastGranted(LastGranted::default());
         let error = client.ask(question, Instant::now() + little).await;
         assert!(matches!(error, Err(PlacementError::Unavailable { .. })));
         asked += 1;

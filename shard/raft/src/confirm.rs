@@ -8,6 +8,9 @@
 //!
 //! While one round runs, those who come gather for the next: a round that had begun already would say
 //! nothing about them.
+//!
+//! A follower that has a question can send its answer to the round along with it ([`Backing`]). Of three voters the two are a
+//! majority, and both have looked at their votes after the question came up: that is all that a round shows.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,9 +23,9 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::log::Log;
-use crate::net::{LeaderChecks, Tally};
+use crate::net::{LeaderChecks, Tally, majorities};
 use crate::state::StateView;
-use crate::types::Raft;
+use crate::types::{Raft, StoredMembership};
 use crate::wire::{LeaderCheck, To};
 use crate::{ConfirmError, Leadership, metrics};
 
@@ -34,6 +37,16 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Confirmed {
     /// The term it leads in.
     pub term: u64,
+}
+
+/// The word of a follower that it had voted in no later term, when a question had come up already. It serves for that
+/// question alone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Backing {
+    /// The term.
+    pub term: u64,
+    /// The follower.
+    pub replica: u64,
 }
 
 type Waiting = Vec<oneshot::Sender<Result<Confirmed, ConfirmError>>>;
@@ -71,6 +84,23 @@ impl Confirmer {
         }
         let stopped = || Err(ConfirmError::Stopped("shut down".to_owned()));
         confirmed.await.unwrap_or_else(|_| stopped())
+    }
+
+    pub(crate) fn confirm_by(&self, backing: Backing) -> Option<Confirmed> {
+        let Leadership { term, here, .. } = *self.leadership.borrow();
+        let leads = here
+            && backing.term == term
+            && self.log.supports_leader(term, self.replica)
+            && self.applied_term.load(Ordering::Relaxed) >= term;
+        let supported = BTreeSet::from([self.replica, backing.replica]);
+        let are_enough = || majorities(self.members().membership().get_joint_config(), &supported);
+        (leads && are_enough()).then_some(Confirmed { term })
+    }
+
+    fn members(&self) -> Arc<StoredMembership> {
+        // Cloned at once: while it is borrowed, openraft's core may wait.
+        let metrics = self.raft.server_metrics();
+        metrics.borrow_watched().membership_config.clone()
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -121,9 +151,7 @@ impl Confirmer {
 
     /// Whether a majority supports this replica as the leader of `term`.
     async fn supported(&self, term: u64) -> Result<(), ConfirmError> {
-        // Cloned at once: while it is borrowed, openraft's core may wait.
-        let metrics = self.raft.server_metrics();
-        let membership = metrics.borrow_watched().membership_config.clone();
+        let membership = self.members();
         let configs: Vec<BTreeSet<u64>> = membership.membership().get_joint_config().clone();
         let voters: BTreeSet<u64> = configs.iter().flatten().copied().collect();
         let (tally, result) = Tally::open(configs, self.replica);

@@ -21,7 +21,7 @@ use crate::pulse::Heard;
 use crate::state::{Damage, StateView, applied, write_in_time};
 use crate::transfer::Door;
 use crate::types::{Member, Payload, Raft, Reply, committed};
-use crate::{ConfirmError, Confirmed, ProposeError};
+use crate::{Backing, ConfirmError, Confirmed, ProposeError};
 
 /// A log may become so many times as long as else for the sake of replicas that get the state.
 const NEEDED_FACTOR: u64 = 16;
@@ -190,6 +190,23 @@ impl Group {
     /// state has all that was acknowledged before. Shared by all who wait.
     pub async fn confirm(&self) -> Result<Confirmed, ConfirmError> {
         self.confirmer.confirm().await
+    }
+
+    /// What this replica can say for its leader now, to be sent along with a question that has come up before; `None`: it
+    /// follows nobody, or has stopped.
+    pub fn backing(&self) -> Option<Backing> {
+        let led = self.leadership();
+        led.leader.filter(|_| !led.here)?;
+        Some(Backing {
+            term: self.log.promised_term()?,
+            replica: self.replica,
+        })
+    }
+
+    /// As [`Group::confirm`], at once, as of when the question came up that brings a follower's word. `None`: that isn't
+    /// enough, and it takes a round.
+    pub fn confirm_by(&self, backing: Backing) -> Option<Confirmed> {
+        self.confirmer.confirm_by(backing)
     }
 
     /// The leader, as far as this replica knows now. A hint: only [`Group::confirm`] is proof.

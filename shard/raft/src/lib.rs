@@ -75,7 +75,7 @@ mod transfer;
 mod types;
 mod wire;
 
-pub use confirm::Confirmed;
+pub use confirm::{Backing, Confirmed};
 pub use error::{ConfirmError, HostError, ProposeError, TransferError};
 pub use group::{Group, Leadership, Progress};
 pub use host::{Host, HostParts};

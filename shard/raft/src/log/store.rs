@@ -190,6 +190,11 @@ impl Log {
             .is_none_or(|vote| vote.term < term || (vote.term == term && vote.replica == leader))
     }
 
+    /// The latest term in which this replica has promised its vote.
+    pub(crate) fn promised_term(&self) -> Option<u64> {
+        self.lock().promised.map(|vote| vote.term)
+    }
+
     /// Whether this replica last voted for itself: it may lead.
     pub(crate) fn votes_for_itself(&self) -> bool {
         let promised = self.lock().promised;

@@ -13,7 +13,7 @@ mod snapshot_tests;
 
 pub(crate) use acked::Acked;
 pub(crate) use blank::nothing_committed;
-pub(crate) use read_index::{LeaderChecks, Tally};
+pub(crate) use read_index::{LeaderChecks, Tally, majorities};
 pub use receive::Inbox;
 pub(crate) use receive::ReplicaReceiver;
 pub(crate) use send::DialerFactory;

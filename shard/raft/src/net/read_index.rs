@@ -203,7 +203,7 @@ impl Tally {
             VoterAnswer::Outvoted => open.outvoted = true,
             VoterAnswer::Silent => {}
         }
-        let result = match (open.majorities(), open.left) {
+        let result = match (majorities(&open.configs, &open.supported), open.left) {
             (true, _) => Ok(()),
             (false, 0) if open.outvoted => Err(ConfirmError::NotLeader { leader: None }),
             (false, 0) => Err(ConfirmError::NoQuorum),
@@ -216,14 +216,11 @@ impl Tally {
     }
 }
 
-impl Open {
-    fn majorities(&self) -> bool {
-        let majority = |config: &BTreeSet<u64>| {
-            let supported = config.intersection(&self.supported).count();
-            supported > config.len() / 2
-        };
-        self.configs.iter().all(majority)
-    }
+/// Whether some replicas are a majority of each set of voters.
+pub(crate) fn majorities(configs: &[BTreeSet<u64>], supported: &BTreeSet<u64>) -> bool {
+    let majority =
+        |config: &BTreeSet<u64>| config.intersection(supported).count() > config.len() / 2;
+    configs.iter().all(majority)
 }
 
 #[cfg(test)]

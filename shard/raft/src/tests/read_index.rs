@@ -5,10 +5,10 @@ use openraft::storage::RaftLogStorage;
 
 use super::support::{Rig, settle, within};
 use super::support_cluster::{Cluster, commands, replica};
-use crate::ConfirmError;
 use crate::log::LogHandle;
 use crate::types::Vote;
 use crate::wire;
+use crate::{Backing, ConfirmError};
 
 fn vote_for(term: u64, replica: u64) -> Vote {
     let committed = false;
@@ -67,5 +67,35 @@ async fn a_leader_that_was_outvoted_confirms_nothing() {
     let refused = within("a refusal", group.confirm()).await;
     assert_eq!(refused, Err(ConfirmError::NotLeader { leader: None }));
     assert!(group.leadership().here, "it doesn't know");
+    cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_word_of_a_voter_is_a_round_until_one_of_the_two_votes_again() {
+    let (cluster, leader) = Cluster::three().await;
+    cluster.propose(leader, commands("a", 10, 1)).await;
+    cluster.agree(10).await;
+    let group = &cluster.nodes[&leader].group;
+    let confirmed = within("a confirmation", group.confirm()).await.unwrap();
+    let follower = &cluster.nodes[&(leader % 3 + 1)].group;
+    let mut led = follower.watch_leadership();
+    let knows = led.wait_for(|led| led.leader == Some(leader));
+    within("its leader", knows).await.unwrap();
+    let backing = follower.backing().unwrap();
+    assert_eq!(group.confirm_by(backing), Some(confirmed));
+    assert_eq!(group.backing(), None);
+    for replica in [group.replica(), 999] {
+        let alone = Backing { replica, ..backing };
+        assert_eq!(group.confirm_by(alone), None, "{replica}");
+        assert_eq!(follower.confirm_by(alone), None, "it doesn't lead");
+    }
+    let vote = vote_for(confirmed.term + 1, replica((leader + 1) % 3 + 1));
+    LogHandle(follower.log.clone())
+        .save_vote(&vote)
+        .await
+        .unwrap();
+    assert_eq!(group.confirm_by(follower.backing().unwrap()), None);
+    LogHandle(group.log.clone()).save_vote(&vote).await.unwrap();
+    assert_eq!(group.confirm_by(backing), None);
     cluster.end().await;
 }
