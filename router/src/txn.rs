@@ -55,7 +55,8 @@ struct Under {
 /// The way of a transaction by one map.
 struct Plan {
     home: GroupId,
-    write: Write,
+    /// Encoded.
+    write: Bytes,
 }
 
 impl Router {
@@ -101,7 +102,8 @@ impl Router {
         let transacted = self.txn_whole(txn, name, sparing, next()).await?;
         match removal {
             Some(removal) if pieces::is_too_much(&transacted.done) => {
-                self.remove_in_pieces(removal, next).await
+                // Few come here, and all would make room for it.
+                Box::pin(self.remove_in_pieces(removal, next)).await
             }
             Some(_) | None => Ok(transacted),
         }
@@ -118,7 +120,7 @@ impl Router {
         let mut missed = None;
         for _ in 0..OPENINGS_MAX {
             let found = self.open_for_txn(&mut txn, deadline).await?;
-            let transacted = self.txn_once(&txn, name, sparing, deadline).await?;
+            let transacted = self.txn_once(&mut txn, name, sparing, deadline).await?;
             if is_not_open(&transacted.done) {
                 self.forget_opened(&found.leases);
             } else if is_lease_missing(&transacted.done)
@@ -136,7 +138,7 @@ impl Router {
 
     async fn txn_once(
         &self,
-        txn: &Txn,
+        txn: &mut Txn,
         name: Option<IdempotencyKey>,
         mut sparing: Sparing,
         deadline: Instant,
@@ -190,7 +192,7 @@ impl Router {
     /// `None`: it was spared.
     async fn txn_under(
         &self,
-        txn: &Txn,
+        txn: &mut Txn,
         mut under: Under,
         deadline: Instant,
     ) -> Result<Option<Transacted>, Error> {
@@ -214,13 +216,13 @@ impl Router {
     async fn txn_by(
         &self,
         table: &Arc<Table>,
-        txn: &Txn,
+        txn: &mut Txn,
         under: Under,
         retry: &Retry,
         deadline: Instant,
     ) -> Result<Option<Transacted>, RequestError> {
-        let plan = plan(table.map(), txn.clone(), under);
-        let body = RequestBody::Write(plan.write.encode_to_vec().into());
+        let plan = plan(table.map(), txn, under);
+        let body = RequestBody::Write(plan.write);
         let target = Target::Group(table, plan.home);
         let sent = self.run_target(
             target,
@@ -245,10 +247,10 @@ impl Router {
 }
 
 /// Names the vnodes of all spans, and the participants.
-fn plan(map: &ClusterMap, mut txn: Txn, under: Under) -> Plan {
+fn plan(map: &ClusterMap, txn: &mut Txn, under: Under) -> Plan {
     let mut vnodes = VnodeSet::new();
-    let key = smallest_key(&mut txn);
-    visit(&mut txn, &mut |touched| match touched {
+    let key = smallest_key(txn);
+    visit(txn, &mut |touched| match touched {
         Touched::Key(key) => _ = vnodes.insert(map.vnode(key)),
         Touched::Lease(id) => _ = vnodes.insert(map.ring().lease_vnode(id)),
         Touched::Range(span) => {
@@ -260,10 +262,12 @@ fn plan(map: &ClusterMap, mut txn: Txn, under: Under) -> Plan {
     let home = map.owner(map.home_vnode(&key));
     let shares: BTreeMap<GroupId, VnodeSet> = map.split_by_group(&vnodes).into_iter().collect();
     let alone = shares.keys().all(|group| *group == home);
+    // Lent to the message: a copy would cost more than to encode it.
+    let lent = std::mem::take(txn);
     let action = match alone {
-        true => WriteAction::Txn(txn),
+        true => WriteAction::Txn(lent),
         false => WriteAction::Prepare(Prepare {
-            txn: Some(txn),
+            txn: Some(lent),
             coordinator: home.0,
             participants: participants(shares, home),
             ..Prepare::default()
@@ -277,7 +281,20 @@ fn plan(map: &ClusterMap, mut txn: Txn, under: Under) -> Plan {
         action: Some(action),
         ..Write::default()
     };
-    Plan { home, write }
+    let encoded = write.encode_to_vec().into();
+    if let Some(
+        WriteAction::Txn(lent)
+        | WriteAction::Prepare(Prepare {
+            txn: Some(lent), ..
+        }),
+    ) = write.action
+    {
+        *txn = lent;
+    }
+    Plan {
+        home,
+        write: encoded,
+    }
 }
 
 fn participants(mut shares: BTreeMap<GroupId, VnodeSet>, home: GroupId) -> Vec<Participant> {

@@ -5,7 +5,6 @@
 
 use std::marker::PhantomData;
 
-use bytes::{BufMut, Bytes};
 use prost::Message;
 use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
@@ -52,63 +51,5 @@ impl<T: Message> Encoder for SizedEncoder<T> {
         buffer.reserve(item.encoded_len());
         item.encode(buffer)
             .map_err(|error| Status::internal(format!("caucus: {error}")))
-    }
-}
-
-/// What a call is answered with.
-#[derive(Debug, Clone)]
-pub enum Reply<T> {
-    /// A message for one who asked.
-    Own(T),
-    /// A message that was encoded once for several.
-    Shared(Bytes),
-}
-
-/// As [`SizedCodec`], for calls whose answers may be [shared](Reply).
-#[derive(Debug)]
-pub struct ReplyCodec<T, U>(PhantomData<(T, U)>);
-
-impl<T, U> Default for ReplyCodec<T, U> {
-    fn default() -> ReplyCodec<T, U> {
-        ReplyCodec(PhantomData)
-    }
-}
-
-impl<T, U> Codec for ReplyCodec<T, U>
-where
-    T: Message + Send + 'static,
-    U: Message + Default + Send + 'static,
-{
-    type Encode = Reply<T>;
-    type Decode = U;
-    type Encoder = ReplyEncoder<T>;
-    type Decoder = ProstDecoder<U>;
-
-    fn encoder(&mut self) -> ReplyEncoder<T> {
-        ReplyEncoder(SizedEncoder(PhantomData))
-    }
-
-    fn decoder(&mut self) -> ProstDecoder<U> {
-        ProstCodec::<T, U>::raw_decoder(BufferSettings::default())
-    }
-}
-
-/// The encoder of [`ReplyCodec`].
-#[derive(Debug)]
-pub struct ReplyEncoder<T>(SizedEncoder<T>);
-
-impl<T: Message> Encoder for ReplyEncoder<T> {
-    type Item = Reply<T>;
-    type Error = Status;
-
-    fn encode(&mut self, item: Reply<T>, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        match item {
-            Reply::Own(message) => self.0.encode(message, buffer),
-            Reply::Shared(encoded) => {
-                buffer.reserve(encoded.len());
-                buffer.put(encoded);
-                Ok(())
-            }
-        }
     }
 }

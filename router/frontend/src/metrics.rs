@@ -271,7 +271,8 @@ struct PerCall {
 impl EtcdMetrics {
     /// Does what a call asks for, and counts it.
     ///
-    /// No `async fn`: that would have room for the work twice, and each call's is copied several times.
+    /// No `async fn`: that would have room for the work twice, and each call's is copied several times. Calls
+    /// that are made often pin theirs, so that it stays where it is.
     pub(crate) fn measured<'a, T: 'a>(
         &'a self,
         call: EtcdCall,

@@ -1,4 +1,6 @@
-//! The KV service.
+//! The KV service. What few calls wait for is boxed: all others would make room for it.
+
+use std::pin::pin;
 
 use bytes::Bytes;
 use caucus_api::shard::{self, Sparing};
@@ -42,7 +44,7 @@ impl Kv for Etcd {
 
     async fn put(&self, request: Request<PutRequest>) -> Answer<PutResponse> {
         let deadline = self.deadline(request.metadata());
-        let work = self.put_key(request.into_inner(), deadline);
+        let work = pin!(self.put_key(request.into_inner(), deadline));
         self.metrics.measured(EtcdCall::Put, work).await
     }
 
@@ -51,13 +53,13 @@ impl Kv for Etcd {
         request: Request<DeleteRangeRequest>,
     ) -> Answer<DeleteRangeResponse> {
         let patience = self.patience(request.metadata());
-        let work = self.delete(request.into_inner(), patience);
+        let work = pin!(self.delete(request.into_inner(), patience));
         self.metrics.measured(EtcdCall::DeleteRange, work).await
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Answer<TxnResponse> {
         let deadline = self.deadline(request.metadata());
-        let work = self.transact(request.into_inner(), Sparing::Guess, deadline);
+        let work = pin!(self.transact(request.into_inner(), Sparing::Guess, deadline));
         self.metrics.measured(EtcdCall::Txn, work).await
     }
 
@@ -80,7 +82,7 @@ impl Etcd {
         let moment = self.moment(&spans, asked, patience.next()).await?;
         let mut read = self.read_as_of(&request, moment, patience).await;
         if read.is_err()
-            && let Some(older) = self.older(&spans, moment, patience.next()).await
+            && let Some(older) = Box::pin(self.older(&spans, moment, patience.next())).await
         {
             read = self.read_as_of(&request, older, patience).await;
         }
@@ -95,7 +97,7 @@ impl Etcd {
     ) -> Result<RangeResponse, Status> {
         let ranged = match request.range_end.is_empty() {
             true => range::one(&self.router, request, moment, patience.next()).await,
-            false => range::many(&self.router, request, moment, patience).await,
+            false => Box::pin(range::many(&self.router, request, moment, patience)).await,
         };
         let (ranged, revision) = ranged?;
         let mut response = reply::range(ranged);
@@ -109,12 +111,12 @@ impl Etcd {
         if request.ignore_value && request.lease != 0 {
             // A put alone that has neither its lease nor its key is refused for the lease, in a transaction for
             // the key.
-            let lease = self.router.lease(request.lease as u64, deadline).await;
+            let lease = Box::pin(self.router.lease(request.lease as u64, deadline)).await;
             lease.map_err(not_leased)?;
         }
         if request.prev_kv || request.ignore_value || request.ignore_lease {
             let done = self.single(OpRequest::RequestPut(request), Sparing::Not, deadline);
-            return match done.await? {
+            return match Box::pin(done).await? {
                 OpResponse::ResponsePut(response) => Ok(response),
                 _ => Err(reply::nonsense()),
             };
@@ -172,7 +174,7 @@ impl Etcd {
         check::txn(&request, self.options.txn_operations_max)?;
         fits(&request)?;
         if read_only::is_serializable(&request) {
-            return self.read_txn(&request, patience).await;
+            return Box::pin(self.read_txn(&request, patience)).await;
         }
         self.learn_term(patience.next()).await?;
         let transacted = self
@@ -221,7 +223,7 @@ impl Etcd {
         Ok(did)
     }
 
-    async fn write(
+    pub(super) async fn write(
         &self,
         key: Bytes,
         action: WriteAction,

@@ -1,12 +1,15 @@
 //! The Lock service: `etcdctl lock`, and clients without a recipe of their own.
 
+use std::pin::pin;
+
 use bytes::Bytes;
-use caucus_api::shard::Put;
-use caucus_api::txn::TxnBuilder;
+use caucus_api::WriteAction;
+use caucus_api::shard::{Delete, Put};
 use caucus_etcd::check::SESSION_TTL_S;
 use caucus_etcd::v3lockpb::lock_server::Lock;
 use caucus_etcd::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use caucus_etcd::{Refusal, check};
+use caucus_ring::Revision;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Status};
@@ -21,13 +24,13 @@ use crate::recipes::queue::{Attempt, Ended, Entry, Queue, Share};
 impl Lock for Etcd {
     async fn lock(&self, request: Request<LockRequest>) -> Answer<LockResponse> {
         let deadlines = self.deadlines(request.metadata());
-        let work = self.take_lock(request.into_inner(), deadlines);
+        let work = pin!(self.take_lock(request.into_inner(), deadlines));
         self.metrics.measured(EtcdCall::Lock, work).await
     }
 
     async fn unlock(&self, request: Request<UnlockRequest>) -> Answer<UnlockResponse> {
         let deadline = self.deadline(request.metadata());
-        let work = self.give_lock(request.into_inner(), deadline);
+        let work = pin!(self.give_lock(request.into_inner(), deadline));
         self.metrics.measured(EtcdCall::Unlock, work).await
     }
 }
@@ -55,11 +58,10 @@ impl Etcd {
         deadline: Instant,
     ) -> Result<UnlockResponse, Status> {
         check::unlock(&request).map_err(Refusal::relayed)?;
-        self.learn_term(deadline).await?;
-        let steps = TxnBuilder::new().remove(&request.key);
-        let done = self.router.execute(steps, None, deadline).await;
+        let delete = WriteAction::Delete(Delete {});
+        let outcome = self.write(request.key, delete, deadline).await?;
         Ok(UnlockResponse {
-            header: Some(self.header(done.map_err(refused)?.revision)),
+            header: Some(self.header(Revision(outcome.revision))),
         })
     }
 

@@ -33,6 +33,7 @@ mod read_only;
 mod reply;
 mod snapshot;
 mod tree;
+mod unary;
 mod watch;
 
 use std::path::PathBuf;

@@ -7,14 +7,15 @@ use axum::body::Body;
 use axum::response::IntoResponse;
 use caucus_etcd::etcdserverpb::auth_server::AuthServer;
 use caucus_etcd::etcdserverpb::cluster_server::ClusterServer;
-use caucus_etcd::etcdserverpb::kv_server::KvServer;
+use caucus_etcd::etcdserverpb::kv_server::{Kv, KvServer};
 use caucus_etcd::etcdserverpb::lease_server::LeaseServer;
 use caucus_etcd::etcdserverpb::maintenance_server::MaintenanceServer;
 use caucus_etcd::etcdserverpb::watch_server::WatchServer;
 use caucus_etcd::gateway;
 use caucus_etcd::health::health_server::HealthServer;
 use caucus_etcd::v3electionpb::election_server::ElectionServer;
-use caucus_etcd::v3lockpb::lock_server::LockServer;
+use caucus_etcd::v3lockpb::lock_server::{Lock, LockServer};
+use futures::future::{BoxFuture, FutureExt, ready};
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{HeaderValue, Request, Response, StatusCode, Uri};
@@ -29,7 +30,8 @@ use tonic::codegen::Service;
 
 use super::health::Serving;
 use super::leaderless::{self, Leader};
-use super::{Etcd, EtcdOptions, NodeFacts, probes, ranges};
+use super::unary::framed;
+use super::{Etcd, EtcdOptions, NodeFacts, probes, unary};
 use crate::Frontend;
 
 const BETA: &str = "/v3beta/";
@@ -108,30 +110,33 @@ impl Mount {
     }
 
     /// Answers a gRPC call; of a visitor, if rights are checked.
-    pub(crate) async fn grpc(
+    ///
+    /// No `async fn`: each that hands a request on has room for it, and is copied with that.
+    pub(crate) fn grpc(
         &self,
         request: Request<Incoming>,
         visitor: Option<&Frontend>,
-    ) -> Response<Body> {
+    ) -> BoxFuture<'_, Response<Body>> {
         let visitor = visitor.map(|router| self.of(router));
         if !leaderless::is_asked_for(request.headers()) {
-            return self.call(request, visitor).await;
+            return self.call(request, visitor);
         }
         if let Err(status) = self.leader.check() {
-            return status.into_http::<tonic::body::Body>().map(Body::new);
+            return Box::pin(ready(status.into_http()));
         }
         let path = request.uri().path().to_owned();
-        self.leader.bound(&path, self.call(request, visitor).await)
+        let called = self.call(request, visitor);
+        Box::pin(called.map(move |answer| self.leader.bound(&path, answer)))
     }
 
-    async fn call(&self, request: Request<Incoming>, visitor: Option<Arc<Etcd>>) -> Response<Body> {
+    fn call(&self, request: Request<Incoming>, visitor: Option<Arc<Etcd>>) -> unary::Called {
         let path = request.uri().path();
-        if path == ranges::PATH {
-            let etcd = visitor.unwrap_or_else(|| self.etcd.clone());
-            return Box::pin(ranges::answer(etcd, request)).await.map(Body::new);
+        if !unary::is_compressed(request.headers())
+            && let Some(call) = short_way(path)
+        {
+            return call(visitor.unwrap_or_else(|| self.etcd.clone()), request);
         }
         let service = path.split('/').nth(1).unwrap_or_default();
-        // Each service gives a future in a place of its own, so that this one has room for just one of them.
         let called = match service {
             "etcdserverpb.KV" => of(&self.kv, visitor, kv).call(request),
             "etcdserverpb.Watch" => of(&self.watch, visitor, watch).call(request),
@@ -151,11 +156,10 @@ impl Mount {
             unknown => {
                 let unknown: String = unknown.chars().take(64).collect();
                 let status = Status::unimplemented(format!("unknown service {unknown}"));
-                return status.into_http::<tonic::body::Body>().map(Body::new);
+                return Box::pin(ready(status.into_http()));
             }
         };
-        let Ok(answer) = called.await;
-        answer.map(Body::new)
+        Box::pin(called.map(|Ok(answer)| answer.map(Body::new)))
     }
 
     /// Answers a request of the JSON gateway; one whose body doesn't end within the limit is given up, unless
@@ -193,6 +197,30 @@ impl Mount {
             }
         }
     }
+}
+
+/// The calls that are made most.
+fn short_way(path: &str) -> Option<fn(Arc<Etcd>, Request<Incoming>) -> unary::Called> {
+    const KV_MAX: Option<usize> = Some(gateway::MAX_MESSAGE_BYTES);
+    macro_rules! call {
+        ($method:path, $bytes_max:expr) => {
+            |etcd, request| {
+                let work = |asked| async move { framed($method(&*etcd, asked).await?.get_ref()) };
+                unary::call(request, $bytes_max, work)
+            }
+        };
+    }
+    Some(match path {
+        "/etcdserverpb.KV/Range" => {
+            |etcd, request| unary::call(request, KV_MAX, |asked| etcd.answer_range(asked))
+        }
+        "/etcdserverpb.KV/Put" => call!(Kv::put, KV_MAX),
+        "/etcdserverpb.KV/DeleteRange" => call!(Kv::delete_range, KV_MAX),
+        "/etcdserverpb.KV/Txn" => call!(Kv::txn, KV_MAX),
+        "/v3lockpb.Lock/Lock" => call!(Lock::lock, None),
+        "/v3lockpb.Lock/Unlock" => call!(Lock::unlock, None),
+        _ => return None,
+    })
 }
 
 /// The service of a visitor, or the one for all.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use axum::routing::get;
 use caucus_accounts::Duty;
+use futures::future::{BoxFuture, FutureExt};
 use http::header::ORIGIN;
 use http::request::Parts;
 use http::{Request, Response};
@@ -93,7 +94,7 @@ impl Front {
             parts.extensions.insert(Encrypted);
         }
         let visitor = match self.router.asks_who() {
-            true => self.router.admit(&parts.headers, peer).await,
+            true => Box::pin(self.router.admit(&parts.headers, peer)).await,
             false => None,
         };
         let asked = Asked {
@@ -113,17 +114,28 @@ impl Front {
         answer
     }
 
-    /// What isn't etcd's has a place of its own in memory: calls of etcd's, of which a connection has many at a time, would
-    /// make room for it.
-    async fn answer_at(&self, asked: Asked<'_>, parts: Parts, body: Incoming) -> Response<Body> {
-        // A page can't speak gRPC without asking first.
-        if asked.route != Route::Grpc && parts.headers.contains_key(ORIGIN) {
-            return Box::pin(self.answer_page(asked, parts, body)).await;
+    /// Each kind of request has a place of its own in memory, so that none makes room for the others.
+    fn answer_at<'a>(
+        &'a self,
+        asked: Asked<'a>,
+        parts: Parts,
+        body: Incoming,
+    ) -> BoxFuture<'a, Response<Body>> {
+        match asked.route {
+            // A page can't speak gRPC without asking first.
+            Route::Grpc => {
+                let method = parts.method.clone();
+                let called = self
+                    .etcd
+                    .grpc(Request::from_parts(parts, body), asked.visitor);
+                Box::pin(called.map(move |answer| self.answered(asked, &method, streamed(answer))))
+            }
+            _ if parts.headers.contains_key(ORIGIN) => {
+                Box::pin(self.answer_page(asked, parts, body))
+            }
+            Route::Gateway => Box::pin(self.answer_gateway(asked, parts, body)),
+            _ => Box::pin(self.answer_own(asked, parts, body)),
         }
-        if let Route::Grpc | Route::Gateway = asked.route {
-            return self.answer_etcd(asked, parts, body).await;
-        }
-        Box::pin(self.answer_own(asked, parts, body)).await
     }
 
     /// Answers a browser, and keeps pages of other sites from writing.
@@ -138,7 +150,7 @@ impl Front {
         let permitted = guest.as_ref().and_then(|guest| guest.permit(&parts));
         let mut answer = match (permitted, asked.route) {
             (Some(permitted), _) => whole(permitted),
-            (None, Route::Gateway) => self.answer_etcd(asked, parts, body).await,
+            (None, Route::Gateway) => self.answer_gateway(asked, parts, body).await,
             (None, _) => self.answer_own(asked, parts, body).await,
         };
         if let Some(guest) = guest {
@@ -212,16 +224,16 @@ impl Front {
         self.answered(asked, &parts.method, whole(answer))
     }
 
-    async fn answer_etcd(&self, asked: Asked<'_>, parts: Parts, body: Incoming) -> Response<Body> {
+    async fn answer_gateway(
+        &self,
+        asked: Asked<'_>,
+        parts: Parts,
+        body: Incoming,
+    ) -> Response<Body> {
         let method = parts.method.clone();
         let request = Request::from_parts(parts, body);
-        let answer = match asked.route {
-            Route::Grpc => self.etcd.grpc(request, asked.visitor).await,
-            _ => {
-                let limit = self.body_timeout + self.router.options().timeout_max;
-                Box::pin(self.etcd.json(request, asked.visitor, limit)).await
-            }
-        };
+        let limit = self.body_timeout + self.router.options().timeout_max;
+        let answer = self.etcd.json(request, asked.visitor, limit).await;
         self.answered(asked, &method, streamed(answer))
     }
 

@@ -1,0 +1,186 @@
+//! The short way for the calls that are made most.
+//!
+//! tonic makes streams of the one message that is asked and of the one that is answered, with 8 KiB of buffer each. Nearly
+//! every request arrives whole in one frame, and needs none of that. All else is left to tonic: what is large or compressed,
+//! and whatever is wrong.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use axum::body::Body;
+use bytes::{BufMut, Bytes};
+use caucus_etcd::codec::SizedCodec;
+use futures::future::BoxFuture;
+use futures::{StreamExt, stream};
+use http::header::CONTENT_TYPE;
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
+use http_body_util::{BodyExt, BodyStream, StreamBody};
+use hyper::body::{Frame, Incoming};
+use prost::Message;
+use tonic::codec::Codec;
+use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap};
+use tonic::{Status, Streaming};
+
+/// Before a message: whether it is compressed, and its length.
+const PREFIX_BYTES: usize = 5;
+/// Of a message that takes the short way: a frame of HTTP/2, far below the limit of any call.
+const SHORT_BYTES_MAX: usize = 16 << 10;
+const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
+
+/// A call under way.
+pub(super) type Called = BoxFuture<'static, Response<Body>>;
+
+/// Whether a request says that it is compressed: tonic's servers tell its client what is possible.
+pub(super) fn is_compressed(headers: &HeaderMap) -> bool {
+    headers.get(ENCODING).is_some_and(|name| name != "identity")
+}
+
+/// Answers a call with the [`framed`] message that `work` makes of its request, which has at most `bytes_max`; `None`: as
+/// many as tonic allows by itself.
+pub(super) fn call<Q, W>(
+    request: Request<Incoming>,
+    bytes_max: Option<usize>,
+    work: impl FnOnce(tonic::Request<Q>) -> W + Send + 'static,
+) -> Called
+where
+    Q: Message + Default + 'static,
+    W: Future<Output = Result<Bytes, Status>> + Send,
+{
+    let (Parts { headers, .. }, body) = request.into_parts();
+    Box::pin(async move {
+        let mut request = match receive(body, bytes_max).await {
+            Ok(message) => tonic::Request::new(message),
+            Err(status) => return status.into_http(),
+        };
+        *request.metadata_mut() = MetadataMap::from_headers(headers);
+        work(request).await.map_or_else(Status::into_http, answer)
+    })
+}
+
+async fn receive<Q, B>(mut body: B, bytes_max: Option<usize>) -> Result<Q, Status>
+where
+    Q: Message + Default + 'static,
+    B: hyper::body::Body<Data = Bytes, Error: Into<axum::BoxError> + Send> + Send + Unpin + 'static,
+{
+    let first = body.frame().await;
+    if body.is_end_stream()
+        && let Some(Ok(frame)) = &first
+        && let Some(message) = frame.data_ref().and_then(|data| decode(data))
+    {
+        return Ok(message);
+    }
+    let all = StreamBody::new(stream::iter(first).chain(BodyStream::new(body)));
+    let decoder = SizedCodec::<(), Q>::default().decoder();
+    let mut messages = Box::new(Streaming::new_request(decoder, all, None, bytes_max));
+    let message = messages.message().await?;
+    let message = message.ok_or_else(|| Status::internal("Missing request message."))?;
+    messages.trailers().await?;
+    Ok(message)
+}
+
+fn decode<Q: Message + Default>(data: &[u8]) -> Option<Q> {
+    let (&[0, ref length @ ..], message) = data.split_first_chunk::<PREFIX_BYTES>()? else {
+        return None;
+    };
+    if u32::from_be_bytes(*length) as usize != message.len() || message.len() > SHORT_BYTES_MAX {
+        return None;
+    }
+    // A copy: the connection's buffer is much larger and would be held with it.
+    Q::decode(Bytes::copy_from_slice(message)).ok()
+}
+
+/// A message with what goes before it.
+pub(super) fn framed(message: &impl Message) -> Result<Bytes, Status> {
+    let length = message.encoded_len();
+    let told = u32::try_from(length)
+        .map_err(|_| Status::resource_exhausted("caucus: an answer has at most 4 GiB"))?;
+    let mut framed = Vec::with_capacity(PREFIX_BYTES + length);
+    framed.put_u8(0);
+    framed.put_u32(told);
+    message.encode_raw(&mut framed);
+    Ok(framed.into())
+}
+
+fn answer(framed: Bytes) -> Response<Body> {
+    let (message, is_told) = (Some(framed), false);
+    let mut answer = Response::new(Body::new(Answered { message, is_told }));
+    answer.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
+    answer
+}
+
+/// A message, and then that all went well.
+struct Answered {
+    message: Option<Bytes>,
+    is_told: bool,
+}
+
+impl hyper::body::Body for Answered {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let frame = match self.message.take() {
+            Some(message) => Frame::data(message),
+            None if self.is_told => return Poll::Ready(None),
+            None => {
+                self.is_told = true;
+                let mut trailers = HeaderMap::with_capacity(1);
+                trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
+                Frame::trailers(trailers)
+            }
+        };
+        Poll::Ready(Some(Ok(frame)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_etcd::etcdserverpb::PutRequest;
+
+    use super::*;
+
+    #[test]
+    fn only_one_whole_plain_message_takes_the_short_way() {
+        let put = PutRequest {
+            key: Bytes::from_static(b"k"),
+            ..PutRequest::default()
+        };
+        let whole = framed(&put).expect("it is small");
+        assert_eq!(&whole[..], b"\0\0\0\0\x03\x0a\x01k");
+        assert_eq!(decode(&whole), Some(put));
+        let (compressed, unreadable) = (b"\x01\0\0\0\x03\x0a\x01k", b"\0\0\0\0\x03\x0a\x05k");
+        for other in [
+            &whole[..0],
+            &whole[..5],
+            &whole.repeat(2),
+            compressed,
+            unreadable,
+        ] {
+            assert_eq!(decode::<PutRequest>(other), None, "{other:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_message_in_pieces_is_the_same_and_has_its_limit() {
+        let received = async |pieces: &[&'static [u8]], bytes_max| {
+            let pieces = stream::iter(pieces.to_vec()).map(Ok::<_, Infallible>);
+            let put = receive::<PutRequest, _>(Body::from_stream(pieces), bytes_max).await;
+            put.map(|put| put.key).map_err(|status| status.code())
+        };
+        let whole = b"\0\0\0\0\x03\x0a\x01k";
+        for cut in 0..whole.len() {
+            let (first, rest) = whole.split_at(cut);
+            assert_eq!(received(&[first, rest], None).await, Ok("k".into()));
+            assert_eq!(received(&[first], None).await, Err(tonic::Code::Internal));
+        }
+        assert_eq!(
+            received(&[whole], Some(2)).await,
+            Err(tonic::Code::OutOfRange)
+        );
+    }
+}
