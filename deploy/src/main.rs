@@ -66,7 +66,7 @@ const _: () = assert!(
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    use_small_pages();
+    allow_huge_pages(false);
     let words = arguments::arranged(&Cli::command(), std::env::args_os());
     match is_fit().and_then(|()| execute(Cli::parse_from(words).command)) {
         Ok(()) => ExitCode::SUCCESS,
@@ -81,9 +81,11 @@ fn main() -> ExitCode {
 
 /// The allocator asks for pages of 2 MiB and uses little of most: 40 MiB of a node at rest. Where small ones can't be had
 /// it only takes more memory.
-fn use_small_pages() {
+fn allow_huge_pages(are_allowed: bool) {
     #[cfg(target_os = "linux")]
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
+    let _ = rustix::thread::disable_transparent_huge_pages(!are_allowed);
+    #[cfg(not(target_os = "linux"))]
+    let _ = are_allowed;
 }
 
 /// A binary with bugs and places to fail at does nothing without one that is named.

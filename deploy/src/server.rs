@@ -171,6 +171,7 @@ fn raise_file_limit(connections_max: usize) {
 
 fn serve(config: Checked) -> Result<(), Fatal> {
     logging::start(&config.log);
+    crate::allow_huge_pages(config.node.huge_pages);
     raise_file_limit(config.http.connections_max);
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     match config.node.threads {

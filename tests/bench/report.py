@@ -40,6 +40,14 @@ def target_table(rows: list[Row]) -> list[list[str]]:
     return lines + [[row.what, row.value_text(), row.bound_text(), row.verdict()] for row in rows]
 
 
+def profile_table(results: Results) -> list[list[str]]:
+    """One line a part, one column a workload; nothing without profiles."""
+    columns = {name: result["shares"] for name, result in results.items() if "shares" in result}
+    parts = dict.fromkeys(part for shares in columns.values() for part in shares)
+    lines = [[part, *(f"{100 * shares[part]:.0f}" for shares in columns.values())] for part in parts]
+    return [["% of all cores", *columns], *lines] if lines else []
+
+
 def plain(lines: list[list[str]]) -> str:
     """Columns for a terminal: the first to the left, the others to the right."""
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
@@ -69,6 +77,8 @@ def section(run: dict[str, Any], results: Results, rows: list[Row]) -> str:
 | time | {run["duration_s"]} s measured after {run["warmup_s"]} s of warm-up; the median of {run["rounds"]} round(s) |
 | reads | linearizable in etcd and Caucus; in ZooKeeper what the session's server has |"""
     targets, measurements = markdown(target_table(rows)), markdown(measured_table(results))
+    if profiled := profile_table(results):
+        measurements += f"\n\n### Profiles\n\n{markdown(profiled)}"
     return f"{BEGIN}\n\n{how}\n\n### Targets\n\n{targets}\n\n### Measurements\n\n{measurements}\n\n{END}"
 
 

@@ -203,14 +203,16 @@ class Zookeeper(System):
 
 
 class Caucus(System):
-    """`caucus dev`, with its own number of data groups or another one, and so many threads a node."""
+    """`caucus dev`, with its own number of data groups or another one, and so many threads a node; tuned, with huge pages."""
 
     PORT_STEP = 10
 
-    def __init__(self, binary: pathlib.Path, groups: int | None, directory: pathlib.Path, threads: int = 0) -> None:
+    def __init__(self, binary: pathlib.Path, groups: int | None, directory: pathlib.Path, threads: int = 0,
+                 tuned: bool = False) -> None:
         name = f"caucus-{groups}" if groups else "caucus"
         super().__init__(f"{name}-threads-{threads}" if threads else name, directory)
         self.threads = threads
+        self.tuned = tuned
         self.binary = binary
         self.groups = groups
 
@@ -218,8 +220,9 @@ class Caucus(System):
         first = free_port_row(self.PORT_STEP * (NODES + 1))
         groups = ["--groups", str(self.groups)] if self.groups else []
         threads = ["--set", f"node.threads={self.threads}"] if self.threads else []
+        tuning = ["--set", "node.huge_pages=true"] if self.tuned else []
         log = self.spawn("dev", [
-            str(self.binary), "dev", "--nodes", str(NODES), *groups, *threads,
+            str(self.binary), "dev", "--nodes", str(NODES), *groups, *threads, *tuning,
             "--port", str(first), "--data-dir", str(self.directory / "nodes")])
         ports = [first + self.PORT_STEP * i for i in range(NODES)]
         self.endpoints = [f"{HOST}:{port}" for port in ports]

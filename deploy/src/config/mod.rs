@@ -86,6 +86,8 @@ pub(crate) struct Node {
     pub(crate) roles: Vec<Role>,
     /// Threads of the runtime; 0: one for each core.
     pub(crate) threads: u32,
+    /// Whether memory may come in transparent huge pages.
+    pub(crate) huge_pages: bool,
 }
 
 impl Node {

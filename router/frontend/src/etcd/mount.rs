@@ -199,8 +199,10 @@ impl Mount {
     }
 }
 
+type ShortWay = fn(Arc<Etcd>, Request<Incoming>) -> unary::Called;
+
 /// The calls that are made most.
-fn short_way(path: &str) -> Option<fn(Arc<Etcd>, Request<Incoming>) -> unary::Called> {
+fn short_way(path: &str) -> Option<ShortWay> {
     const KV_MAX: Option<usize> = Some(gateway::MAX_MESSAGE_BYTES);
     macro_rules! call {
         ($method:path, $bytes_max:expr) => {

@@ -1,0 +1,52 @@
+"""Where the CPU of Caucus' nodes goes, by `perf`: the part that the function of each sample belongs to."""
+
+import collections
+import contextlib
+import pathlib
+import re
+import signal
+import subprocess
+from collections.abc import Iterator
+
+from programs import need
+from systems import STOP_TIMEOUT_S, Failed, System, die_with_parent
+
+# The first that is found in `THREAD [k or .] FUNCTION` counts.
+PARTS = {
+    "kernel: files and syncs": r"^(engine-sync|rocksdb\S*) +\[k\]",
+    "kernel: TCP, switches of threads": r"\[k\]",
+    "RocksDB": r"rocksdb|LZ4|caucus_engine",
+    "copies, comparisons, allocations": r"mem(move|cpy|cmp|set)|\b_?mi_|malloc|\] <?(bytes|alloc)::",
+    "HTTP, HTTP/2, gRPC": r"h2::|hyper|http::|httparse|tonic|axum",
+    "protobuf": r"prost|caucus_api|caucus_etcd",
+    "frontend and router": r"caucus_(frontend|router|client|ring)",
+    "state machine, sequencer, reads": r"caucus_shard|caucus_raft::state|quick_cache|hashbrown",
+    "Raft, oracle, links": r"openraft|caucus_(raft|peer|placement)",
+    "tokio and all else": r"",
+}
+
+
+@contextlib.contextmanager
+def recording(system: System, file: pathlib.Path) -> Iterator[None]:
+    """Samples the processes of a system meanwhile."""
+    need("perf", "profiles are made with it; Debian has it in linux-perf")
+    command = ["perf", "record", "--quiet", "--no-buildid", "--freq", "999", "--output", str(file),
+               "--pid", ",".join(map(str, system.pids()))]
+    with subprocess.Popen(command, preexec_fn=die_with_parent) as perf:  # noqa: PLW1509 - no threads run
+        try:
+            yield
+        finally:
+            perf.send_signal(signal.SIGINT)
+            perf.wait(STOP_TIMEOUT_S)
+
+
+def shares(file: pathlib.Path) -> dict[str, float]:
+    """Of all samples, from 0 to 1, by part."""
+    command = ["perf", "report", "--input", str(file), "--quiet", "--stdio", "--fields", "sample,comm,symbol"]
+    lines = subprocess.run(command, capture_output=True, text=True, check=False).stdout
+    samples = collections.Counter[str]()
+    for count, place in re.findall(r"^ *(\d+) +(.*)", lines, re.MULTILINE):
+        samples[next(part for part, pattern in PARTS.items() if re.search(pattern, place))] += int(count)
+    if not samples:
+        raise Failed("perf has no samples: run it as root, or with kernel.perf_event_paranoid at 1")
+    return {part: samples[part] / samples.total() for part in PARTS}
