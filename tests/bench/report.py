@@ -75,6 +75,7 @@ def section(run: dict[str, Any], results: Results, rows: list[Row]) -> str:
 | clients | {run["clients"]} closed loops over {run["keys"]} keys with values of {run["value_bytes"]} bytes |
 | connections | one a client over HTTP and for ZooKeeper; {run["grpc_connections"]} for all over gRPC |
 | time | {run["duration_s"]} s measured after {run["warmup_s"]} s of warm-up; the median of {run["rounds"]} round(s) |
+| once | leases, memory, groups and profiles |
 | reads | linearizable in etcd and Caucus; in ZooKeeper what the session's server has |"""
     targets, measurements = markdown(target_table(rows)), markdown(measured_table(results))
     if profiled := profile_table(results):
