@@ -89,12 +89,13 @@ impl Confirmer {
     pub(crate) fn confirm_by(&self, backing: Backing) -> Option<Confirmed> {
         let Leadership { term, here, .. } = *self.leadership.borrow();
         let leads = here
-            && backing.term == term
+            && (backing.term == term || planted::is(planted::BACKED_IN_ANY_TERM))
             && self.log.supports_leader(term, self.replica)
             && self.applied_term.load(Ordering::Relaxed) >= term;
         let supported = BTreeSet::from([self.replica, backing.replica]);
         let are_enough = || majorities(self.members().membership().get_joint_config(), &supported);
-        (leads && are_enough()).then_some(Confirmed { term })
+        let is_backed = leads && (are_enough() || planted::is(planted::BACKED_BY_TOO_FEW));
+        is_backed.then_some(Confirmed { term })
     }
 
     fn members(&self) -> Arc<StoredMembership> {

@@ -497,6 +497,7 @@ impl Reads {
         storage: keys::StorageId,
     ) -> Result<(ReplyBody, u64), Failure> {
         let scope = self.replica.published.scope();
+        let rules_version = asked.rules_version.unwrap_or(rules_version);
         let vnodes = scope.vnodes(&asked.vnodes, rules_version)?;
         let tree = asked.txn.as_ref();
         let tree = tree.ok_or_else(|| Failure::Invalid("there is no transaction".to_owned()))?;

@@ -12,6 +12,7 @@ mod reach;
 mod reads;
 mod replicas;
 mod requests;
+mod rules;
 mod spared;
 mod support;
 mod transactions;

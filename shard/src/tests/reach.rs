@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use caucus_api::shard::{Reply, Request, Txn, TxnDone};
@@ -20,6 +21,7 @@ type Gate = Box<dyn Fn(u32, &RequestBody) -> bool + Send + Sync>;
 pub(super) struct Reach {
     shards: Mutex<BTreeMap<u32, Shard>>,
     gate: Mutex<Option<Gate>>,
+    rules_version: AtomicU64,
 }
 
 impl Reach {
@@ -38,6 +40,11 @@ impl Reach {
 
     pub(super) fn open(&self) {
         *self.gate.lock().unwrap() = None;
+    }
+
+    /// From now on it asks as a router whose map has routing rules of this version.
+    pub(super) fn follow_rules(&self, version: u64) {
+        self.rules_version.store(version, Ordering::Relaxed);
     }
 
     fn passes(&self, group: u32, body: &RequestBody) -> bool {
@@ -71,6 +78,7 @@ impl OtherGroups for Reach {
     ) -> BoxFuture<'static, Result<Reply, Failure>> {
         let shards: Vec<Shard> = self.shards.lock().unwrap().values().cloned().collect();
         let passes = self.passes(group, &body);
+        let rules_version = self.rules_version.load(Ordering::Relaxed);
         Box::pin(async move {
             while passes && Instant::now() < deadline {
                 for shard in &shards {
@@ -78,6 +86,7 @@ impl OtherGroups for Reach {
                     let request = Request {
                         group,
                         deadline_ms: 1000,
+                        rules_version,
                         body: Some(body.clone()),
                         ..Request::default()
                     };

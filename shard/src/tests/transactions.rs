@@ -41,7 +41,7 @@ pub(super) fn add(key: &Bytes, number: i64) -> Operation {
     }))
 }
 
-fn read(key: &Bytes) -> Operation {
+pub(super) fn read(key: &Bytes) -> Operation {
     operation(TxnOp::Range(RangeRead {
         span: Some(only(key)),
         ..RangeRead::default()

@@ -85,9 +85,9 @@ impl TxnCoordinator {
     }
 
     /// A transaction of this group, as one over groups with a single participant.
-    pub(super) fn alone(&self, tree: &Txn) -> Result<Prepare, Failure> {
+    pub(super) fn alone(&self, write: &Write, tree: &Txn) -> Result<Prepare, Failure> {
         let scope = self.parts.replica.published.scope();
-        let routing = scope.routing.as_ref().ok_or(Failure::Moved { epoch: 0 })?;
+        let routing = scope.routing(write.rules_version)?;
         let vnodes: VnodeSet =
             txn::vnodes(tree, routing).map_err(|error| Failure::Invalid(error.to_string()))?;
         Ok(Prepare {
@@ -117,6 +117,7 @@ impl TxnCoordinator {
         let asks = shares.into_iter().map(|(group, vnodes)| {
             let asked = Evaluate {
                 vnodes,
+                rules_version: Some(write.rules_version),
                 ..evaluate.clone()
             };
             async move {

@@ -50,7 +50,7 @@ impl TxnCoordinator {
         let mut write = write.map_err(|error| Failure::Internal(error.to_string()))?;
         let prepare = match write.action.take() {
             Some(WriteAction::Prepare(prepare)) => prepare,
-            Some(WriteAction::Txn(tree)) => self.alone(&tree)?,
+            Some(WriteAction::Txn(tree)) => self.alone(&write, &tree)?,
             Some(_) | None => return Err(Failure::Internal("it reads nothing".to_owned())),
         };
         match self.evaluate(&write, &prepare, at, deadline).await {

@@ -34,7 +34,7 @@ impl TxnCoordinator {
                 self.read_again(write, prepare, revision, deadline).await
             }
             Some(WriteAction::Txn(tree)) => {
-                let prepare = self.alone(tree)?;
+                let prepare = self.alone(write, tree)?;
                 self.read_again(write, &prepare, revision, deadline).await
             }
             // An id that was used for something else.

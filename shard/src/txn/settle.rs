@@ -159,18 +159,21 @@ impl TxnCoordinator {
     ) -> Vec<Result<Part, No>> {
         let deadline = deadline - reserve(deadline);
         let asks = self.others_of(prepare).map(|group| async move {
-            let asked = WriteAction::Prepare(self.part_of(prepare, group)?);
-            let encoded = step(write, asked).encode_to_vec();
+            let asked = self.part_of(write, prepare, group).map_err(No::Failure)?;
+            let encoded = step(write, WriteAction::Prepare(asked)).encode_to_vec();
             self.ask_to_prepare(group, encoded.into(), deadline).await
         });
         join_all(asks).await
     }
 
-    /// The transaction as one of its groups needs it.
-    fn part_of(&self, prepare: &Prepare, group: u32) -> Result<Prepare, No> {
+    /// The transaction as one of its groups needs it. Only the routing rules by which the vnodes were named say whose a value
+    /// is, and this group may not have got them yet.
+    fn part_of(&self, write: &Write, prepare: &Prepare, group: u32) -> Result<Prepare, Failure> {
         let scope = self.parts.replica.published.scope();
-        let routing = scope.routing.as_ref();
-        let routing = routing.ok_or(No::Failure(Failure::Moved { epoch: 0 }))?;
+        let routing = match &scope.routing {
+            Some(any) if planted::is(planted::PARTS_BY_OTHER_RULES) => any,
+            _ => scope.routing(write.rules_version)?,
+        };
         let tree = prepare.txn.as_ref().zip(txn::share(prepare, group));
         Ok(Prepare {
             txn: tree.map(|(tree, vnodes)| txn::for_owner(tree, &vnodes, routing)),
@@ -188,11 +191,11 @@ impl TxnCoordinator {
         deadline: Instant,
     ) -> End {
         let attempt = live.attempt;
-        let own = match self.part_of(prepare, self.this_group()) {
+        let own = match self.part_of(write, prepare, self.this_group()) {
             Ok(own) => own,
-            Err(_) => {
+            Err(failure) => {
                 self.abort_others(write, prepare, live.attempt);
-                return End::Failed(Failure::Moved { epoch: 0 });
+                return End::Failed(failure);
             }
         };
         let keys = own.txn.as_ref().map(txn::read_write_set);

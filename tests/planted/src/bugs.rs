@@ -90,11 +90,17 @@ bugs! {
     TAKE_WITHOUT_NEW_REVISION = "take-without-new-revision", breaks [1, 4], seen by ["replay"];
     /// Other routing rules come into force while keys whose place they change are read and written.
     RULE_BEFORE_CLOSED = "rule-before-closed", breaks [3, 4], seen by ["replay", "last"];
+    /// A coordinator that hasn't got the request's routing rules yet leaves values out by its own: a key is stored empty.
+    PARTS_BY_OTHER_RULES = "parts-by-other-rules", breaks [3, 4], seen by ["replay", "watched"];
 
     // ---- The oracle (placement) ----
 
     /// A deposed oracle goes on granting what its term had left.
     GRANTED_WITHOUT_QUORUM = "granted-without-quorum", breaks [1, 4], seen by ["replay"];
+    /// The word of one follower is enough for the oracle, however many voters there are.
+    BACKED_BY_TOO_FEW = "backed-by-too-few", breaks [1, 4], seen by ["replay"];
+    /// The word of a follower counts though it has voted in a later term.
+    BACKED_IN_ANY_TERM = "backed-in-any-term", breaks [1, 4], seen by ["replay"];
     /// A leader that was deposed and elected again goes on where it was: another has granted higher ones since.
     GRANTS_KEPT_OVER_TERMS = "grants-kept-over-terms", breaks [1, 4], seen by ["replay"];
     /// The ceiling counts from when it is proposed: after a crash the next leader grants the same again.

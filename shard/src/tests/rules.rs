@@ -1,0 +1,139 @@
+//! New routing rules reach routers, nodes and groups one after the other. No transaction may go by both the old and the new.
+
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use caucus_api::shard::{Command, Operation, Request, Txn, Write};
+use caucus_api::{CommandBody, Failure, RequestBody, WriteAction};
+use caucus_ring::{GroupId, Rule, RuleEntry, Rules, Vnode, VnodeSet, wire};
+use prost::Message;
+
+use super::oracle::Answering;
+use super::support::{Cluster, failure, outcome, value, within};
+use super::transactions::{done, place, read, text};
+
+fn new_rules() -> Rules {
+    let entry = RuleEntry {
+        prefix: b"/new/".to_vec(),
+        rule: Rule::WholeKey,
+    };
+    Rules::new(1, vec![entry]).unwrap()
+}
+
+fn then(operations: impl Into<Vec<Operation>>) -> Txn {
+    Txn {
+        then: operations.into(),
+        ..Txn::default()
+    }
+}
+
+/// A request as a router makes it that has rules of a version, by which it has these vnodes in group 2.
+fn made_by(rules_version: u64, vnodes: &[Vnode], mut request: Request) -> Request {
+    request.rules_version = rules_version;
+    if let Some(RequestBody::Write(encoded)) = &mut request.body {
+        let mut write = Write::decode(encoded.clone()).unwrap();
+        write.rules_version = rules_version;
+        if let Some(WriteAction::Prepare(prepare)) = &mut write.action {
+            let vnodes: VnodeSet = vnodes.iter().copied().collect();
+            prepare.participants[1].vnodes = vnodes.to_packed().into();
+        }
+        *encoded = write.encode_to_vec().into();
+    }
+    request
+}
+
+impl Cluster {
+    async fn give_new_rules(&self, group: u32) {
+        let rules = wire::Rules::from(&new_rules()).encode_to_vec();
+        let command = Command {
+            command: Some(CommandBody::Rules(rules.into())),
+        };
+        let group = self.group(group, 1);
+        let proposed = group.propose(group.leadership().term, command.encode_to_vec().into());
+        within("new rules", proposed.await.unwrap()).await.unwrap();
+    }
+
+    /// A key with its vnodes by the old and the new rules: two different ones of a group.
+    fn displaced(&self, group: u32) -> (Bytes, [Vnode; 2]) {
+        let (map, rules) = (self.map(), new_rules());
+        let mut keys = (0..).map(|n| {
+            let key = Bytes::from(format!("/new/{n}/key"));
+            let vnodes = [map.vnode(&key), map.ring().vnode(rules.routing_key(&key))];
+            (key, vnodes)
+        });
+        let is_own = |vnode: &Vnode| map.owner(*vnode) == GroupId(group);
+        keys.find(|(_, [old, new])| old != new && is_own(old) && is_own(new))
+            .unwrap()
+    }
+}
+
+/// By its old rules the coordinator would take a participant's value for another group's, and leave it out. With the new ones a
+/// moment later it would commit that.
+#[tokio::test]
+async fn a_coordinator_with_old_rules_prepares_nobody() {
+    let cluster = Cluster::one().await;
+    let (home, (key, [_, new])) = (cluster.key(1, 0), cluster.displaced(2));
+    cluster.give_new_rules(2).await;
+    let prepared = Arc::new(Mutex::new(Vec::new()));
+    let noted = prepared.clone();
+    cluster.reach.gate(move |_, body| {
+        if let RequestBody::Write(encoded) = body
+            && let Some(WriteAction::Prepare(part)) = Write::decode(&encoded[..]).unwrap().action
+        {
+            noted.lock().unwrap().push(part);
+        }
+        true
+    });
+    let txn = then([place(&home, "here"), place(&key, "there")]);
+    let request = made_by(1, &[new], cluster.over_both(&home, txn));
+    assert_eq!(failure(cluster.ask(request.clone()).await), Failure::Rules);
+    assert_eq!(*prepared.lock().unwrap(), []);
+
+    cluster.give_new_rules(1).await;
+    done(cluster.ask(request).await);
+    let get = made_by(1, &[], cluster.get_of(2, &key, 0));
+    assert_eq!(value(cluster.ask(get).await), text("there"));
+    cluster.end().await;
+}
+
+/// The coordinator's node has a newer map than the router that named the vnodes: the key would be in none of them.
+#[tokio::test]
+async fn a_participant_reads_nothing_in_the_vnodes_of_old_rules() {
+    let cluster = Cluster::one().await;
+    let (home, (key, [old, _])) = (cluster.key(1, 0), cluster.displaced(2));
+    cluster.give_new_rules(2).await;
+    cluster.reach.follow_rules(1);
+    let put = made_by(1, &[], cluster.put_of(2, &key, "there"));
+    let request = Request {
+        at_least: outcome(cluster.ask(put).await).revision,
+        ..cluster.over_both(&home, then([read(&home), read(&key)]))
+    };
+    let reply = cluster.ask(made_by(0, &[old], request)).await;
+    assert_eq!(failure(reply), Failure::Rules);
+    cluster.end().await;
+}
+
+/// Its vnodes would be those of the old rules, and it would look for the key by the new ones.
+#[tokio::test]
+async fn a_read_in_one_group_does_not_wait_until_the_rules_fit() {
+    let mut cluster = Cluster::one().await;
+    let (other, (key, _)) = (cluster.key(1, 0), cluster.displaced(1));
+    cluster.oracle.set(Answering::Hold);
+    let put = cluster.send(1, made_by(1, &[], cluster.put(&key, "there")));
+    let ask = within("an ask", cluster.asks.recv()).await.unwrap();
+    let reading = |key: &Bytes| {
+        let write = cluster.write(key, WriteAction::Txn(then([read(key)])));
+        Request {
+            at_least: cluster.oracle.last() + 1,
+            ..cluster.request(RequestBody::Write(write.encode_to_vec().into()))
+        }
+    };
+    let early = cluster.send(1, made_by(1, &[], reading(&key)));
+    // This one came later, so the other has been taken up.
+    done(cluster.ask(reading(&other)).await);
+    cluster.give_new_rules(1).await;
+    ask.grant();
+    outcome(put.reply().await);
+    assert_eq!(failure(early.reply().await), Failure::Rules);
+    cluster.end().await;
+}
