@@ -226,13 +226,15 @@ impl Group {
 
     /// The position of this replica.
     pub fn progress(&self) -> Progress {
-        let metrics = self.raft.metrics().borrow_watched().clone();
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let fatal = metrics.running_state.as_ref().err();
         Progress {
             last: metrics.last_log_index.unwrap_or(0),
             committed: metrics.local_committed.map_or(0, |id| id.index),
             // Not openraft's word: what it takes for applied may not be in the engine yet.
             applied: self.log.applied(),
-            stopped: metrics.running_state.err().map(|fatal| fatal.to_string()),
+            stopped: fatal.map(ToString::to_string),
         }
     }
 

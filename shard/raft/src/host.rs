@@ -93,7 +93,7 @@ impl Host {
         tokio::spawn(host.clone().run_maintenance());
         tokio::spawn(host.clone().trim_logs());
         let beating = host.clone();
-        let groups = move || beating.groups();
+        let groups = move |look: &mut dyn FnMut(&Group)| beating.lock().values().for_each(look);
         let options = host.options.clone();
         tokio::spawn(pulse::beat(options, groups, host.shutdown.clone()));
         Ok(host)

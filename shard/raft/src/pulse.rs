@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::campaign::{self, Elections, Turns};
+use crate::types::Raft;
 use crate::{Group, Options};
 
 /// The last sign of life of a replica's leader.
@@ -63,10 +64,11 @@ impl Heard {
     }
 }
 
-/// Beats until `shutdown`; `groups` names the running replicas.
+/// Beats until `shutdown`; `each_group` shows the running replicas, one after the other. They are only looked at: to copy
+/// them all at each turn is a tenth of what idle ones cost.
 pub(crate) async fn beat(
     options: Options,
-    groups: impl Fn() -> Vec<Group>,
+    each_group: impl Fn(&mut dyn FnMut(&Group)),
     shutdown: CancellationToken,
 ) {
     let heartbeat_every = Duration::from_millis(options.heartbeat_interval_ms);
@@ -77,34 +79,37 @@ pub(crate) async fn beat(
         pause: Duration::from_millis(options.election_timeout_ms_min),
         turn: 4 * period,
     };
-    let mut tick = tokio::time::interval(period);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut heartbeats_at = Instant::now();
+    let mut tick = tokio::time::interval_at(heartbeats_at, period);
+    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        tokio::select! {
+        let due = tokio::select! {
             () = shutdown.cancelled() => return,
-            _ = tick.tick() => {}
-        }
+            due = tick.tick() => due,
+        };
         let (mut leaders, mut candidates) = (Vec::new(), Vec::new());
-        for group in groups() {
+        // Not by the clock: after a turn that ran a moment late the next heartbeats would wait for one more, and followers
+        // would begin to tick.
+        let beats = due >= heartbeats_at;
+        each_group(&mut |group| {
             let leads = group.leadership().here;
             let silence = group.heard.silence();
             let stands = !leads && !group.stands_aside();
             let ticks = stands && silence.is_none_or(|silence| silence >= quiet);
             group.raft().runtime_config().tick(ticks);
-            if leads {
-                leaders.push(group);
-            } else if ticks && turns.is_due(&group) {
-                candidates.push(group);
+            if leads && beats {
+                leaders.push(group.raft().clone());
+            } else if ticks && turns.is_due(group) {
+                candidates.push(group.raft().clone());
             }
-        }
-        let stand = |group: Group| async move { campaign::stand(group.raft()).await };
+        });
+        let stand = |raft: Raft| async move { campaign::stand(&raft).await };
         ask_all(period, candidates.into_iter().map(stand)).await;
-        if Instant::now() < heartbeats_at {
+        if !beats {
             continue;
         }
-        heartbeats_at = Instant::now() + heartbeat_every;
-        let beat = |group: Group| async move { group.raft().trigger().heartbeat().await };
+        heartbeats_at = due + heartbeat_every;
+        let beat = |raft: Raft| async move { raft.trigger().heartbeat().await };
         ask_all(period, leaders.into_iter().map(beat)).await;
     }
 }
