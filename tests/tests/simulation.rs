@@ -57,6 +57,23 @@ fn simulated_seeds_hold() {
     assert!(holds, "{said}");
 }
 
+/// None of those above has these faults: only newer seeds draw them.
+#[test]
+fn simulated_seeds_hold_with_splits_new_rules_and_backups() {
+    let seeds = ["--from", FIRST, "--seeds", "20", "--length", LENGTH];
+    for faults in ["split", "set-rule,slow-disk", "back-up"] {
+        let (holds, said) = sim(&[&seeds[..], &["--with", faults]].concat());
+        let has_happened = faults.split(',').all(|fault| said.contains(fault));
+        assert!(holds && has_happened, "{faults}: {said}");
+    }
+}
+
+#[test]
+fn a_bug_that_cannot_be_planted_is_not_found() {
+    let (is_found, said) = sim(&["--planted", "no-such-bug", "--seeds", "2"]);
+    assert!(!is_found, "{said}");
+}
+
 #[test]
 fn simulated_seeds_that_failed_once_hold() {
     for (seed, what) in FAILED {

@@ -157,6 +157,27 @@ impl Nemesis {
         })
     }
 
+    /// The oracle keeps one follower, and the others elect a new one. Groups with two replicas on the side of the old one keep
+    /// their majority there, and go on asking it for revisions.
+    pub(crate) fn split(&mut self, world: &mut World) -> Option<Begun> {
+        let (_, oracle) = world.leaders.newest(GroupId::PLACEMENT.0)?;
+        // Unless it has a fault already.
+        self.host(world, oracle..oracle + 1)?;
+        let follower = self.host(world, world.nodes()).filter(|h| *h != oracle)?;
+        let few = vec![oracle, follower];
+        let cuts = few.iter().flat_map(|host| around(*host, world.nodes()));
+        let cuts: Vec<Cut> = cuts
+            .filter(|(from, to)| few.contains(from) != few.contains(to))
+            .collect();
+        world.wire.cut_all(&cuts);
+        Some(Begun {
+            hosts: few,
+            cuts,
+            lasts: Some(self.random.u64(ALONE)),
+            ..Begun::default()
+        })
+    }
+
     /// Two nodes reach nobody, so that groups that have two replicas there have no majority. The placement group keeps
     /// its own: others go on.
     pub(crate) fn sever(&mut self, world: &mut World) -> Option<Begun> {

@@ -43,7 +43,10 @@ pub(crate) fn read_value(key: &str, record: Option<&Record>) -> Value {
     let text = std::str::from_utf8(&record.value).expect("ours");
     match is_list(key) {
         true => elements(text),
-        false => Value::from(text.parse::<u64>().expect("a number")),
+        false => match text.parse::<u64>() {
+            Ok(number) => Value::from(number),
+            Err(_) => panic!("{key} has what nobody wrote: {record:?}"),
+        },
     }
 }
 

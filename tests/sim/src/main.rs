@@ -14,6 +14,7 @@ mod aimed;
 mod clients;
 mod entropy;
 mod host;
+mod hunts;
 mod judge;
 mod leaders;
 mod lessees;
@@ -45,7 +46,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Simulates clusters, each from one seed.
 #[derive(Debug, Parser)]
-#[command(version, max_term_width = 100)]
+#[command(version, max_term_width = 100, args_override_self = true)]
 struct Args {
     /// Runs this seed alone
     #[arg(long, value_name = "N", conflicts_with = "seeds")]
@@ -89,6 +90,13 @@ const LOG: &str = "CAUCUS_SIM_LOG";
 fn main() -> ExitCode {
     let args = Args::parse();
     let Some(seed) = args.seed else {
+        let is_known = |name| name == "all" || caucus_planted::ALL.iter().any(|b| b.name == name);
+        // Or the first run would refuse it, which looks like a bug that was found.
+        if let Some(name) = args.planted.as_deref()
+            && !(caucus_planted::COMPILED_IN && is_known(name))
+        {
+            return unknown_bug();
+        }
         return many::run(&args);
     };
     if std::env::var_os(LOG).is_some() {

@@ -13,8 +13,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::{Value, json};
 
-use crate::Args;
-use crate::plan::Kind;
+use crate::{Args, hunts};
 
 /// A run hangs that has used the processor for so long, or not at all while so much time passed. Time alone says nothing: a
 /// busy machine gives it to others.
@@ -41,7 +40,13 @@ pub(crate) fn run(args: &Args) -> ExitCode {
         None => plain(args, first),
         Some("all") => {
             let names = caucus_planted::ALL.map(|bug| bug.name);
-            let found = names.map(|name| hunt(args, name, first));
+            let found = names.map(|name| match hunts::left_to(name) {
+                Some(guard) => {
+                    println!("| {name} | not looked for | {guard} |");
+                    true
+                }
+                None => hunt(args, name, first),
+            });
             ExitCode::from(u8::from(found.contains(&false)))
         }
         Some(name) => ExitCode::from(u8::from(!hunt(args, name, first))),
@@ -78,14 +83,19 @@ fn plain(args: &Args, first: u64) -> ExitCode {
     ExitCode::from(u8::from(!sum.failed.is_empty()))
 }
 
-/// Looks for a planted bug; whether it is found.
+/// Looks for a planted bug; whether it is found. A seed that fails without the bug too shows nothing.
 fn hunt(args: &Args, name: &str, first: u64) -> bool {
     let sum = all(args, Some(name), first);
     match sum.failed.first_key_value() {
         Some((seed, wrong)) => {
             let wrong: String = wrong.chars().take(160).collect();
-            println!("| {name} | {} | {wrong} |", seed - first + 1);
-            true
+            let mut without = Sum::default();
+            without.add(*seed, &one(args, Some(name), false, *seed));
+            match without.failed.get(seed) {
+                Some(wrong) => println!("| {name} | seed {seed} fails without it | {wrong} |"),
+                None => println!("| {name} | {} | {wrong} |", seed - first + 1),
+            }
+            without.failed.is_empty()
         }
         None => {
             println!("| {name} | not in {} | |", sum.seeds);
@@ -114,7 +124,7 @@ fn all(args: &Args, planted: Option<&str>, first: u64) -> Sum {
                     if seed >= first + args.seeds {
                         return;
                     }
-                    let report = one(args, planted, seed);
+                    let report = one(args, planted, true, seed);
                     let mut sum = sum.lock().expect("no panic under this lock");
                     sum.add(seed, &report);
                     let is_found = planted.is_some() && !sum.failed.is_empty();
@@ -134,21 +144,17 @@ fn fresh() -> u64 {
     since.map_or(1, |since| since.as_millis() as u64)
 }
 
-/// The fault with which a planted bug is looked for, where few runs have it.
-fn fault_for(bug: &str) -> Option<Kind> {
-    (bug == caucus_planted::RECORD_NOT_CHECKED.name).then_some(Kind::Rot)
-}
-
-fn one(args: &Args, planted: Option<&str>, seed: u64) -> Result<Value, String> {
+/// Runs a seed with the faults that a bug needs, and if it `plants` with that bug.
+fn one(args: &Args, bug: Option<&str>, plants: bool, seed: u64) -> Result<Value, String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
     let mut command = Command::new(program);
     command.args(["--seed", &seed.to_string()]);
     command.args(["--length", &args.length.to_string()]);
     command.arg("--keep").arg(&args.keep);
-    if let Some(name) = planted {
+    if let Some(name) = bug.filter(|_| plants) {
         command.args(["--planted", name]);
     }
-    let aimed = planted.and_then(fault_for);
+    let aimed = bug.into_iter().flat_map(hunts::faults_for);
     for kind in args.with.iter().copied().chain(aimed) {
         command.args(["--with", kind.name()]);
     }

@@ -181,6 +181,7 @@ impl Nemesis {
             Kind::Deposed => self.depose(world),
             Kind::NoMajority => self.sever(world),
             Kind::LateNews => self.keep_in_the_dark(world),
+            Kind::Split => self.split(world),
             Kind::Wipe | Kind::Rot if will_rot || !may_damage(world) => None,
             Kind::Rot => self.leave_behind(world),
             _ => self.strike(kind, world),
@@ -248,6 +249,7 @@ impl Nemesis {
             | Kind::YoungLeader
             | Kind::Deposed
             | Kind::NoMajority
+            | Kind::Split
             | Kind::LateNews => unreachable!("it needs somebody in particular"),
         }
         world.wire.cut_all(&cuts);
@@ -329,6 +331,7 @@ fn end(world: &mut World, fault: &Active, random: &mut fastrand::Rng) {
             | Kind::CutPair
             | Kind::Isolate
             | Kind::LateNews
+            | Kind::Split
             | Kind::Storm
             | Kind::Reset
             | Kind::HandOver

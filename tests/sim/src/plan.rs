@@ -12,6 +12,9 @@ const RULES_FROM: u64 = 1_797_811_200_000;
 /// And for [`Kind::BackUp`].
 const SAVES: u64 = 13_631_477;
 const SAVES_FROM: u64 = 1_797_984_000_000;
+/// And for [`Kind::Split`].
+const SPLITS: u64 = 16_777_259;
+const SPLITS_FROM: u64 = 1_798_200_000_000;
 
 /// Kinds of faults; a run has some of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,6 +66,8 @@ pub(crate) enum Kind {
     /// The messages of others to a leader take long, and it hands over: it hears late that it leads no
     /// more.
     LateNews,
+    /// The oracle and another node reach each other and the clients, but not the other nodes, which have a majority.
+    Split,
     /// A replica goes to another node, and nodes are drained and taken back.
     MoveReplica,
     /// Vnodes go to another group, and groups come.
@@ -108,6 +113,7 @@ impl Kind {
     fn all() -> impl Iterator<Item = Kind> {
         let all = Kind::COMMON.into_iter().chain(Kind::RARE);
         all.chain([
+            Kind::Split,
             Kind::MoveReplica,
             Kind::MoveVnodes,
             Kind::SetRule,
@@ -161,6 +167,7 @@ impl Kind {
             Kind::Deposed => "deposed",
             Kind::NoMajority => "no-majority",
             Kind::LateNews => "late-news",
+            Kind::Split => "split",
             Kind::MoveReplica => "move-replica",
             Kind::MoveVnodes => "move-vnodes",
             Kind::SetRule => "set-rule",
@@ -274,6 +281,10 @@ impl Plan {
         if others != 0 {
             self.even_more(random);
         }
+        let is_new = self.seed >= SPLITS_FROM;
+        if is_new && fastrand::Rng::with_seed(self.seed ^ SPLITS).u8(0..8) == 0 {
+            self.kinds.push(Kind::Split);
+        }
         self.large_enough().with_moves()
     }
 
@@ -307,6 +318,12 @@ impl Plan {
     }
 
     fn large_enough(mut self) -> Plan {
+        if self.kinds.contains(&Kind::Split) {
+            // Of fewer, two would be no minority.
+            self.voters = 5;
+            self.nodes = self.nodes.max(self.voters);
+            self.rates.resize(self.nodes, 1000);
+        }
         let needs_four = [Kind::NoMajority, Kind::MoveReplica];
         if self.kinds.iter().any(|kind| needs_four.contains(kind)) && self.nodes == 3 {
             // Without two of three the placement group would have no majority either.
@@ -377,7 +394,8 @@ mod tests {
     /// The least that is promised of what is simulated.
     #[test]
     fn plans_have_all_sizes_and_faults() {
-        let seeds = SAVES_FROM..SAVES_FROM + 400;
+        // So many that a rare fault, which one run of twelve has, isn't below a twentieth by chance.
+        let seeds = SPLITS_FROM..SPLITS_FROM + 4000;
         let plans: Vec<Plan> = seeds.map(|seed| Plan::new(seed, 1000)).collect();
         for nodes in 3..=7 {
             assert!(plans.iter().any(|p| p.nodes == nodes), "{nodes} nodes");
@@ -387,7 +405,7 @@ mod tests {
         }
         for kind in Kind::all() {
             let with = plans.iter().filter(|p| p.kinds.contains(&kind)).count();
-            assert!(with >= 20, "{} in {with} of 400", kind.name());
+            assert!(with >= 200, "{} in {with} of 4000", kind.name());
         }
     }
 }
