@@ -83,9 +83,11 @@ impl OtherGroups for Reach {
             while passes && Instant::now() < deadline {
                 for shard in &shards {
                     let (told, answer) = oneshot::channel();
+                    // All that is left, as a router says it: a step may wait for many others.
+                    let left = deadline.saturating_duration_since(Instant::now());
                     let request = Request {
                         group,
-                        deadline_ms: 1000,
+                        deadline_ms: u32::try_from(left.as_millis()).unwrap().max(1),
                         rules_version,
                         body: Some(body.clone()),
                         ..Request::default()
