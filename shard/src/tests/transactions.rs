@@ -528,6 +528,27 @@ async fn all_happen_once(level: u32) {
     cluster.end().await;
 }
 
+/// Each write in a log takes a revision, also one that is refused there.
+#[tokio::test]
+async fn those_that_wait_for_one_key_do_not_all_enter_the_log_at_each_turn() {
+    const WAITERS: u64 = 64;
+    let cluster = Cluster::one().await;
+    let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
+    let txn = Txn {
+        then: vec![add(&mine, 1), add(&theirs, 1)],
+        ..Txn::default()
+    };
+    let send = |_| cluster.send(1, cluster.over_both(&mine, txn.clone()));
+    for pending in (0..WAITERS).map(send).collect::<Vec<_>>() {
+        assert!(done(pending.reply().await).problem.is_none());
+    }
+    assert_eq!(cluster.read_of(2, &theirs).await, text("64"));
+    // Of each its name, four steps, and what is refused of entries that are under way together.
+    let granted = cluster.oracle.last();
+    assert!(granted <= 10 * WAITERS, "{granted} revisions");
+    cluster.end().await;
+}
+
 #[tokio::test]
 async fn a_revision_that_is_compacted_cannot_be_read() {
     let cluster = Cluster::one().await;

@@ -122,6 +122,19 @@ impl TxnCoordinator {
 
     /// The same when an attempt has ended. Meanwhile it has no revision.
     pub(crate) fn when_unlocked(&self, job: WriteJob, attempt: u64) {
+        let replica = self.parts.replica.clone();
+        self.send_after(job, async move {
+            let prepared = replica.published.prepared();
+            prepared.unlocked_for_writes(attempt).await;
+        });
+    }
+
+    /// The same when what is in its way is over. It fails if its deadline comes first, or if too many wait.
+    pub(crate) fn send_after(
+        &self,
+        job: WriteJob,
+        over: impl Future<Output = ()> + Send + 'static,
+    ) {
         let Ok(place) = self.parts.waiting.clone().try_acquire_owned() else {
             return job
                 .caller
@@ -129,9 +142,7 @@ impl TxnCoordinator {
         };
         let this = self.clone();
         tokio::spawn(async move {
-            let prepared = this.parts.replica.published.prepared();
-            let unlocked = prepared.unlocked_for_writes(attempt);
-            let in_time = timeout_at(job.deadline, unlocked).await.is_ok();
+            let in_time = timeout_at(job.deadline, over).await.is_ok();
             drop(place);
             match in_time {
                 true => this.send(job),

@@ -95,7 +95,7 @@ impl ReadWriteSet {
     }
 
     /// Whether the two can't go on beside each other: one writes what the other touches.
-    fn clashes(&self, other: &ReadWriteSet) -> bool {
+    pub(crate) fn clashes(&self, other: &ReadWriteSet) -> bool {
         let key_with = |key: &Bytes, writes: bool| {
             other.keys.get(key).is_some_and(|theirs| writes || *theirs)
                 || other

@@ -17,6 +17,7 @@
 mod answers;
 #[cfg(feature = "planted")]
 mod planted;
+mod turns;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
@@ -27,6 +28,7 @@ use caucus_engine::SpaceState;
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::answers::{answered, finish, refuse};
 use crate::Options;
@@ -72,6 +74,13 @@ impl Sessions {
     }
 }
 
+/// An entry's place among those under way, until it is applied or has failed.
+struct Slot {
+    _place: OwnedSemaphorePermit,
+    /// Lets the Prepares go on that wait behind it.
+    _behind: Option<DropGuard>,
+}
+
 /// The sequencer's task and what it works with.
 pub(crate) struct Sequencer {
     pub(crate) replica: Arc<Replica>,
@@ -105,10 +114,14 @@ impl Sequencer {
                 continue;
             }
             let batch = of_term(std::mem::take(&mut jobs), leadership.term);
-            let batch = self.without_locked(batch);
+            let mut batch = self.without_locked(batch);
             if batch.is_empty() {
                 continue;
             }
+            let slot = Slot {
+                _place: slot,
+                _behind: self.hold_back(turns::arrange(&mut batch)),
+            };
             self.sequence(leadership.term, batch, slot).await;
         }
     }
@@ -195,8 +208,18 @@ impl Sequencer {
         free
     }
 
+    /// Puts writes into the queue again when what this returns is dropped. They wait for an entry and not for a lock, so
+    /// no two transactions wait for each other by it.
+    fn hold_back(&self, jobs: Vec<WriteJob>) -> Option<DropGuard> {
+        let over = (!jobs.is_empty()).then(CancellationToken::new)?;
+        for job in jobs {
+            self.txns.send_after(job, over.clone().cancelled_owned());
+        }
+        Some(over.drop_guard())
+    }
+
     /// Gets revisions for a batch and proposes it.
-    async fn sequence(&mut self, term: u64, mut jobs: Vec<WriteJob>, slot: OwnedSemaphorePermit) {
+    async fn sequence(&mut self, term: u64, mut jobs: Vec<WriteJob>, slot: Slot) {
         let now = Instant::now();
         jobs.iter_mut().for_each(|job| job.caller.taken(now));
         let Some(granted) = self.ask(term, &mut jobs).await else {
@@ -219,7 +242,7 @@ impl Sequencer {
         term: u64,
         jobs: Vec<WriteJob>,
         (first_revision, ticket): (u64, Ticket),
-        slot: Option<OwnedSemaphorePermit>,
+        slot: Option<Slot>,
     ) {
         let sessions = jobs.iter().map(|job| job.session).collect();
         let (time_ms, forget_before_ms) = self.replica.idempotency_time(term);
