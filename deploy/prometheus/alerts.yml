@@ -2,6 +2,46 @@
 groups:
   - name: caucus-alerts
     rules:
+      - alert: CaucusClusterUnavailable
+        expr: max by (job) (caucus_cluster_status{job="caucus",status="unavailable"}) == 1
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "The cluster is unavailable: some requests fail"
+          runbook_url: docs/monitoring.md#caucusclusterunavailable
+      - alert: CaucusClusterDegraded
+        expr: max by (job) (caucus_cluster_status{job="caucus",status="degraded"}) == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The cluster has been degraded for ten minutes"
+          runbook_url: docs/monitoring.md#caucusclusterdegraded
+      - alert: CaucusDiskFull
+        expr: max by (job) (caucus_cluster_problems{job="caucus",kind="disk_full"}) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The disk of a node is full"
+          runbook_url: docs/monitoring.md#caucusdiskfull
+      - alert: CaucusStoreCorrupt
+        expr: max by (job) (caucus_cluster_problems{job="caucus",kind="corruption"}) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The store of a node is corrupt"
+          runbook_url: docs/monitoring.md#caucusstorecorrupt
+      - alert: CaucusBackupFails
+        expr: max by (job) (caucus_cluster_problems{job="caucus",kind="backup_failing"}) == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Scheduled backups fail"
+          runbook_url: docs/monitoring.md#caucusbackupfails
       - alert: CaucusNodeDown
         expr: up{job="caucus"} == 0
         for: 30s
@@ -30,16 +70,16 @@ groups:
           description: "They found their data damaged. The others serve."
           runbook_url: docs/monitoring.md#caucusreplicastopped
       - alert: CaucusRequestsFail
-        expr: job:caucus_http_failed_requests:ratio_rate5m > 0.01
+        expr: job:caucus_failed_requests:ratio_rate5m > 0.01
         for: 5m
         labels:
           severity: critical
         annotations:
           summary: "{{ $value | humanizePercentage }} of all requests fail"
-          description: "Answers with 500 and more."
+          description: "Server errors of the HTTP API, etcd's API and ZooKeeper's protocol."
           runbook_url: docs/monitoring.md#caucusrequestsfail
       - alert: CaucusSlowRequests
-        expr: job:caucus_http_request_duration_seconds:p99_rate5m > 0.5
+        expr: job:caucus_request_duration_seconds:p99_rate5m > 0.5
         for: 10m
         labels:
           severity: warning

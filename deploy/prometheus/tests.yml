@@ -97,7 +97,7 @@ tests:
               job: caucus
             exp_annotations:
               summary: "4.762% of all requests fail"
-              description: "Answers with 500 and more."
+              description: "Server errors of the HTTP API, etcd's API and ZooKeeper's protocol."
               runbook_url: docs/monitoring.md#caucusrequestsfail
   - interval: 15s
     input_series:
@@ -374,4 +374,209 @@ tests:
     alert_rule_test:
       - eval_time: 30m
         alertname: CaucusBackupIsLate
+        exp_alerts: []
+  - interval: 15s
+    input_series:
+      - series: 'caucus_cluster_status{job="caucus",status="unavailable",instance="a:1"}'
+        values: "0x60 1x60"
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: CaucusClusterUnavailable
+        exp_alerts: []
+      - eval_time: 29m
+        alertname: CaucusClusterUnavailable
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: caucus
+            exp_annotations:
+              summary: "The cluster is unavailable: some requests fail"
+              runbook_url: docs/monitoring.md#caucusclusterunavailable
+  - interval: 15s
+    input_series:
+      - series: 'caucus_cluster_status{job="caucus",status="degraded",instance="a:1"}'
+        values: "0x60 1x60"
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: CaucusClusterDegraded
+        exp_alerts: []
+      - eval_time: 29m
+        alertname: CaucusClusterDegraded
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: caucus
+            exp_annotations:
+              summary: "The cluster has been degraded for ten minutes"
+              runbook_url: docs/monitoring.md#caucusclusterdegraded
+  - interval: 15s
+    input_series:
+      - series: 'caucus_cluster_problems{job="caucus",kind="disk_full",instance="a:1"}'
+        values: "0x60 1x60"
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: CaucusDiskFull
+        exp_alerts: []
+      - eval_time: 29m
+        alertname: CaucusDiskFull
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: caucus
+            exp_annotations:
+              summary: "The disk of a node is full"
+              runbook_url: docs/monitoring.md#caucusdiskfull
+  - interval: 15s
+    input_series:
+      - series: 'caucus_cluster_problems{job="caucus",kind="corruption",instance="a:1"}'
+        values: "0x60 1x60"
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: CaucusStoreCorrupt
+        exp_alerts: []
+      - eval_time: 29m
+        alertname: CaucusStoreCorrupt
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: caucus
+            exp_annotations:
+              summary: "The store of a node is corrupt"
+              runbook_url: docs/monitoring.md#caucusstorecorrupt
+  - interval: 15s
+    input_series:
+      - series: 'caucus_cluster_problems{job="caucus",kind="backup_failing",instance="a:1"}'
+        values: "0x60 1x60"
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: CaucusBackupFails
+        exp_alerts: []
+      - eval_time: 29m
+        alertname: CaucusBackupFails
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: caucus
+            exp_annotations:
+              summary: "Scheduled backups fail"
+              runbook_url: docs/monitoring.md#caucusbackupfails
+  # gRPC fails with HTTP status 200.
+  - interval: 15s
+    input_series:
+      - series: 'caucus_http_requests_total{job="caucus",instance="a:1",route="grpc",code="200"}'
+        values: "0+100x90"
+      - series: 'caucus_etcd_requests_total{job="caucus",instance="a:1",call="Put",code="Ok"}'
+        values: "0+90x90"
+      - series: 'caucus_etcd_requests_total{job="caucus",instance="a:1",call="Put",code="Unavailable"}'
+        values: "0+10x90"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CaucusRequestsFail
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: caucus
+            exp_annotations:
+              summary: "10% of all requests fail"
+              description: "Server errors of the HTTP API, etcd's API and ZooKeeper's protocol."
+              runbook_url: docs/monitoring.md#caucusrequestsfail
+  # ZooKeeper's requests fail by losing their connection.
+  - interval: 15s
+    input_series:
+      - series: 'caucus_zookeeper_requests_total{job="caucus",instance="a:1",operation="setData",result="done"}'
+        values: "0+90x90"
+      - series: 'caucus_zookeeper_server_errors_total{job="caucus",instance="a:1"}'
+        values: "0+10x90"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CaucusRequestsFail
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: caucus
+            exp_annotations:
+              summary: "10% of all requests fail"
+              description: "Server errors of the HTTP API, etcd's API and ZooKeeper's protocol."
+              runbook_url: docs/monitoring.md#caucusrequestsfail
+  # A missing znode, an abandoned wait and a failed probe are no server errors.
+  - interval: 15s
+    input_series:
+      - series: 'caucus_zookeeper_requests_total{job="caucus",instance="a:1",operation="exists",result="failed"}'
+        values: "0+50x90"
+      - series: 'caucus_etcd_requests_total{job="caucus",instance="a:1",call="Lock",code="Cancelled"}'
+        values: "0+50x90"
+      - series: 'caucus_http_requests_total{job="caucus",instance="a:1",route="/readyz",code="503"}'
+        values: "0+50x90"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CaucusRequestsFail
+        exp_alerts: []
+  # Slow etcd calls.
+  - interval: 15s
+    input_series:
+      - series: 'caucus_etcd_request_duration_seconds_bucket{job="caucus",instance="a:1",call="Range",le="0.1"}'
+        values: "0+90x90"
+      - series: 'caucus_etcd_request_duration_seconds_bucket{job="caucus",instance="a:1",call="Range",le="1"}'
+        values: "0+100x90"
+      - series: 'caucus_etcd_request_duration_seconds_bucket{job="caucus",instance="a:1",call="Range",le="+Inf"}'
+        values: "0+100x90"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CaucusSlowRequests
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: caucus
+            exp_annotations:
+              summary: "1 % of all requests take longer than 910ms"
+              runbook_url: docs/monitoring.md#caucusslowrequests
+  # Slow ZooKeeper requests.
+  - interval: 15s
+    input_series:
+      - series: 'caucus_zookeeper_request_duration_seconds_bucket{job="caucus",instance="a:1",operation="getData",le="0.1"}'
+        values: "0+90x90"
+      - series: 'caucus_zookeeper_request_duration_seconds_bucket{job="caucus",instance="a:1",operation="getData",le="1"}'
+        values: "0+100x90"
+      - series: 'caucus_zookeeper_request_duration_seconds_bucket{job="caucus",instance="a:1",operation="getData",le="+Inf"}'
+        values: "0+100x90"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CaucusSlowRequests
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: caucus
+            exp_annotations:
+              summary: "1 % of all requests take longer than 910ms"
+              runbook_url: docs/monitoring.md#caucusslowrequests
+  # Waiting for a lock is not slow.
+  - interval: 15s
+    input_series:
+      - series: 'caucus_http_request_duration_seconds_bucket{job="caucus",instance="a:1",route="/v1/kv",le="0.1"}'
+        values: "0+100x90"
+      - series: 'caucus_http_request_duration_seconds_bucket{job="caucus",instance="a:1",route="/v1/kv",le="1"}'
+        values: "0+100x90"
+      - series: 'caucus_http_request_duration_seconds_bucket{job="caucus",instance="a:1",route="/v1/kv",le="+Inf"}'
+        values: "0+100x90"
+      - series: 'caucus_http_request_duration_seconds_bucket{job="caucus",instance="a:1",route="/v1/locks",le="0.1"}'
+        values: "0+0x90"
+      - series: 'caucus_http_request_duration_seconds_bucket{job="caucus",instance="a:1",route="/v1/locks",le="1"}'
+        values: "0+100x90"
+      - series: 'caucus_http_request_duration_seconds_bucket{job="caucus",instance="a:1",route="/v1/locks",le="+Inf"}'
+        values: "0+100x90"
+      - series: 'caucus_http_request_duration_seconds_bucket{job="caucus",instance="a:1",route="grpc",le="0.1"}'
+        values: "0+0x90"
+      - series: 'caucus_http_request_duration_seconds_bucket{job="caucus",instance="a:1",route="grpc",le="1"}'
+        values: "0+100x90"
+      - series: 'caucus_http_request_duration_seconds_bucket{job="caucus",instance="a:1",route="grpc",le="+Inf"}'
+        values: "0+100x90"
+      - series: 'caucus_etcd_request_duration_seconds_bucket{job="caucus",instance="a:1",call="Lock",le="0.1"}'
+        values: "0+0x90"
+      - series: 'caucus_etcd_request_duration_seconds_bucket{job="caucus",instance="a:1",call="Lock",le="1"}'
+        values: "0+100x90"
+      - series: 'caucus_etcd_request_duration_seconds_bucket{job="caucus",instance="a:1",call="Lock",le="+Inf"}'
+        values: "0+100x90"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CaucusSlowRequests
         exp_alerts: []

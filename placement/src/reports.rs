@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use caucus_api::placement::{About, Leads, NodeSeen, Report, Reported};
+use caucus_api::health::View;
+use caucus_api::placement::{About, HealthSummary, Leads, NodeSeen, Report, Reported};
 use caucus_ring::{GroupId, NodeId, Vnode};
 use tokio::sync::Notify;
 
@@ -15,6 +16,9 @@ use crate::planner::Weights;
 use crate::view::CatalogView;
 use crate::work::Work;
 
+/// The reports of a large cluster share one evaluation of the health model for this long.
+const SUMMARY_AGE_MAX: Duration = Duration::from_millis(100);
+
 pub(crate) struct Reports {
     view: Arc<CatalogView>,
     clock: Clock,
@@ -23,6 +27,8 @@ pub(crate) struct Reports {
     current: Mutex<Option<(u64, Liveness, Work)>>,
     /// The last word of each node about itself; only of nodes that the catalog knows.
     about: Mutex<BTreeMap<NodeId, About>>,
+    /// The last evaluation of the health model, and its time.
+    summary: Mutex<Option<(Duration, HealthSummary)>>,
     revived: Notify,
 }
 
@@ -53,6 +59,7 @@ impl Reports {
             options,
             current: Mutex::new(None),
             about: Mutex::default(),
+            summary: Mutex::default(),
             revived: Notify::new(),
         }
     }
@@ -102,7 +109,26 @@ impl Reports {
             // Known to who asked for this.
             accounts: 0,
             hand_over: report.about.as_ref().and_then(|_| work.advice(node, now)),
+            health: self.summary(&catalog, liveness, now),
         }
+    }
+
+    /// A result with an unavailable group is not reused, so that a recovery is visible at once.
+    fn summary(
+        &self,
+        catalog: &Catalog,
+        liveness: &Liveness,
+        now: Duration,
+    ) -> Option<HealthSummary> {
+        let mut last = self.summary.lock().expect("no panic under this lock");
+        let is_current = last.as_ref().is_some_and(|(at, summary)| {
+            summary.unavailable.is_empty() && now.saturating_sub(*at) < SUMMARY_AGE_MAX
+        });
+        if !is_current {
+            let (map, nodes) = (self.view.map()?, self.all(catalog, liveness, now));
+            *last = Some((now, View::new(&map, Some(&nodes)).summary()));
+        }
+        last.as_ref().map(|(_, summary)| summary.clone())
     }
 
     /// Keeps what a node says of itself; of replicas, those that the catalog has there.
@@ -129,6 +155,7 @@ impl Reports {
         let seen = nodes.map(|node| NodeSeen {
             node: node.0,
             silent_ms: liveness.silent_for(node, now).as_millis() as u64,
+            unheard: !liveness.has_heard(node),
             // One that has only registered has said no more than its level.
             about: known
                 .get(&node)
@@ -145,7 +172,9 @@ impl Reports {
         self.of(&mut current, term, now).0.expect(node, now);
         drop(current);
         let mut known = self.about.lock().expect("no panic under this lock");
-        known.entry(node).or_default().level = level;
+        let about = known.entry(node).or_default();
+        // The last report is that of the node's previous process.
+        (about.level, about.leaving, about.catching_up) = (level, false, true);
         drop(known);
         self.revived.notify_one();
     }

@@ -1,18 +1,25 @@
-//! Whether this router can serve: it has a map, and every group has answered lately or answers now.
+//! Whether this router can serve.
+//!
+//! [`Router::node_readiness`] is for load balancers and rollouts: the outage of one group must not take every node out of
+//! service. [`Router::readiness`] also requires a response from every group.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_api::RequestBody;
+use caucus_api::placement::{HealthSummary, Report};
 use caucus_api::shard::List;
+use caucus_api::{PlacementRequestBody, PlacementResponseBody, RequestBody};
 use caucus_ring::{GroupId, VnodeSet};
-use futures::future::join_all;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 
 use crate::Router;
 use crate::attempt::Target;
 use crate::retry::Retry;
+use crate::route::Table;
 
 /// An answer this young needs no other.
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(2);
@@ -28,6 +35,8 @@ pub enum Readiness {
     NoGroups,
     /// These groups are not active or do not answer.
     Silent(Vec<GroupId>),
+    /// The node's replicas have not caught up since it started.
+    CatchingUp,
     /// By others: this node is about to stop.
     Leaving,
 }
@@ -40,6 +49,7 @@ impl Readiness {
             Readiness::NoMap => Some("there is no cluster map yet"),
             Readiness::NoGroups => Some("there are no data groups yet"),
             Readiness::Silent(_) => Some("some groups do not answer"),
+            Readiness::CatchingUp => Some("the replicas of this node have not caught up"),
             Readiness::Leaving => Some("the node is about to stop"),
         }
     }
@@ -57,8 +67,22 @@ impl Router {
         self.shared.is_leaving.load(Ordering::Relaxed)
     }
 
-    /// Asks the groups that have not answered anybody lately.
+    /// The router is not ready while the replicas of its node catch up.
+    pub fn set_catching_up(&self, is_catching_up: bool) {
+        (self.shared.is_catching_up).store(is_catching_up, Ordering::Relaxed);
+    }
+
+    /// Whether the node has caught up and every data group responds.
     pub async fn readiness(&self, deadline: Instant) -> Readiness {
+        self.check(Required::AllGroups, deadline).await
+    }
+
+    /// Whether the node has caught up and at least one data group responds.
+    pub async fn node_readiness(&self, deadline: Instant) -> Readiness {
+        self.check(Required::AnyGroup, deadline).await
+    }
+
+    async fn check(&self, required: Required, deadline: Instant) -> Readiness {
         if self.is_leaving() {
             return Readiness::Leaving;
         }
@@ -68,39 +92,76 @@ impl Router {
         if table.groups().is_empty() {
             return Readiness::NoGroups;
         }
+        if self.shared.is_catching_up.load(Ordering::Relaxed) {
+            return Readiness::CatchingUp;
+        }
         let now_ms = self.age_ms(Instant::now());
         let age_ms_max = ANSWER_AGE_MAX.as_millis() as u64;
-        let asked = table.groups().iter().map(|group| async {
+        let (recent, others): (Vec<_>, Vec<_>) = table.groups().iter().partition(|group| {
             let answered = group.answered_ms();
-            if answered != 0 && now_ms.saturating_sub(answered) <= age_ms_max {
-                return None;
-            }
-            let vnodes = owned_vnode(&table, group.id());
-            let body = RequestBody::List(List {
-                // The empty range's smallest relative: at most one key is looked at.
-                start: Bytes::new(),
-                end: Bytes::from_static(b"\0"),
-                vnodes: vnodes.to_packed().into(),
-                limit: 1,
-                keys_only: true,
-                ..List::default()
-            });
-            let target = Target::Group(&table, group.id());
-            let retry = Retry::new(false, u64::from(group.id().0));
-            let answer = self.run_target(target, &body, 0, retry, deadline, None);
-            answer.await.err().map(|_| group.id())
+            answered != 0 && now_ms.saturating_sub(answered) <= age_ms_max
         });
-        let silent: Vec<GroupId> = join_all(asked).await.into_iter().flatten().collect();
-        if silent.is_empty() {
-            Readiness::Ready
-        } else {
-            Readiness::Silent(silent)
+        if required == Required::AnyGroup && !recent.is_empty() {
+            return Readiness::Ready;
+        }
+        let probes = others.iter().map(|g| self.probe(&table, g.id(), deadline));
+        let mut probes: FuturesUnordered<_> = probes.collect();
+        let mut silent = Vec::new();
+        while let Some(probed) = probes.next().await {
+            match probed {
+                Ok(()) if required == Required::AnyGroup => return Readiness::Ready,
+                Ok(()) => {}
+                Err(group) => silent.push(group),
+            }
+        }
+        silent.sort_unstable();
+        match silent.is_empty() {
+            true => Readiness::Ready,
+            false => Readiness::Silent(silent),
+        }
+    }
+
+    /// Sends a group the cheapest read.
+    async fn probe(
+        &self,
+        table: &Arc<Table>,
+        group: GroupId,
+        deadline: Instant,
+    ) -> Result<(), GroupId> {
+        let body = RequestBody::List(List {
+            // The empty range's smallest relative: at most one key is looked at.
+            start: Bytes::new(),
+            end: Bytes::from_static(b"\0"),
+            vnodes: owned_vnode(table, group).to_packed().into(),
+            limit: 1,
+            keys_only: true,
+            ..List::default()
+        });
+        let retry = Retry::new(false, u64::from(group.0));
+        let answer = self.run_target(Target::Group(table, group), &body, 0, retry, deadline, None);
+        answer.await.map(drop).map_err(|_| group)
+    }
+
+    /// The health of the cluster according to the placement leader.
+    pub async fn health(&self, deadline: Instant) -> HealthSummary {
+        let request = PlacementRequestBody::Report(Report::default());
+        match self.shared.placement.ask(request, deadline).await {
+            // A leader of an earlier release sends no summary.
+            Ok(PlacementResponseBody::Reported(reported)) => reported.health.unwrap_or_default(),
+            Ok(_) | Err(_) => HealthSummary::without_placement(),
         }
     }
 }
 
+/// The groups that must respond.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Required {
+    AllGroups,
+    AnyGroup,
+}
+
 /// Some vnode of a group; none if it owns none.
-fn owned_vnode(table: &crate::route::Table, group: GroupId) -> VnodeSet {
+fn owned_vnode(table: &Table, group: GroupId) -> VnodeSet {
     let mut owned = table.map().ring().iter();
     let first = owned.find(|vnode| table.map().owner(*vnode) == group);
     first.map_or_else(VnodeSet::new, VnodeSet::single)

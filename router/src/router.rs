@@ -88,6 +88,8 @@ pub(crate) struct Shared {
     pub(crate) metrics: RouterMetrics,
     /// Set once, when the node is about to stop.
     pub(crate) is_leaving: AtomicBool,
+    /// Set from the start of the node until its replicas have caught up.
+    pub(crate) is_catching_up: AtomicBool,
     born: Instant,
 }
 
@@ -173,6 +175,7 @@ impl Router {
                 highest: AtomicU64::new(0),
                 metrics: RouterMetrics::new(),
                 is_leaving: AtomicBool::new(false),
+                is_catching_up: AtomicBool::new(false),
                 born: Instant::now(),
             }),
         }

@@ -46,6 +46,8 @@ struct Shared {
 struct State {
     wires: HashMap<Way, Wire>,
     connections: Vec<Connection>,
+    /// Nodes that accept no connections.
+    refusing: Vec<u32>,
     /// Connections so far, which gives them numbers.
     connected: u64,
     is_over: bool,
@@ -122,8 +124,17 @@ impl Wires {
         self.change(ways, |wire| wire.is_cut = false);
     }
 
+    /// No connection to this node succeeds until the wires are mended, as with a stale address. Its own connections work.
+    pub fn refuse(&self, node: u32) {
+        let mut state = self.shared.lock();
+        state.refusing.push(node);
+        let inbound = state.connections.iter().filter(|open| open.way.1 == node);
+        inbound.for_each(Connection::reset);
+    }
+
     /// All wires are as new; what was held goes on.
     pub fn mend(&self) {
+        self.shared.lock().refusing.clear();
         let ways: Vec<Way> = self.shared.lock().wires.keys().copied().collect();
         self.change(&ways, |wire| {
             wire.is_cut = false;
@@ -203,6 +214,9 @@ impl Shared {
         while let Ok((caller, from)) = door.accept() {
             if self.lock().is_over {
                 return;
+            }
+            if self.lock().refusing.contains(&node) {
+                continue;
             }
             let way = (number(from.ip()), node);
             let shared = Arc::clone(&self);

@@ -1,5 +1,6 @@
 //! `deploy/prometheus` and `deploy/grafana` against the real Prometheus: whatever they ask for is there, and a lost node is told of.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -159,6 +160,18 @@ fn lint(node: &mut Client) {
     assert_eq!(found.stderr, "");
 }
 
+/// The series of a protocol appear with its first request.
+fn requests_of_other_protocols(cluster: &Cluster) {
+    let put = json!({"key": "YQ==", "value": "YQ=="});
+    assert_eq!(cluster.client(1).post("/v3/kv/put", &put).status, 200);
+    let mut address: SocketAddr = cluster.address(1).parse().expect("an address");
+    address.set_port(address.port() + 2);
+    let bench = format!(
+        "bench get --target zookeeper --endpoints {address} --clients 1 --keys 1 --duration 1"
+    );
+    run(&bench).succeeds();
+}
+
 #[test]
 fn prometheus_finds_all_that_is_asked_for_and_tells_of_a_lost_node() {
     if !is_here("prometheus") {
@@ -172,11 +185,12 @@ fn prometheus_finds_all_that_is_asked_for_and_tells_of_a_lost_node() {
     let mut prometheus = Prometheus::start(&cluster);
     let endpoints = cluster.endpoints();
     run(&format!("lock watched --endpoints {endpoints} -- true")).succeeds();
+    requests_of_other_protocols(&cluster);
     wait_until("all nodes to be scraped", LIMIT, || {
         prometheus.finds("count(up == 1) == 3")
     });
     wait_until("all rules to be there", LIMIT, || {
-        prometheus.finds("job:caucus_http_request_duration_seconds:p99_rate5m")
+        prometheus.finds("job:caucus_request_duration_seconds:p99_rate5m")
     });
     let (records, alerts) = prometheus.rules();
     let named = alerts.iter().flat_map(|query| metrics(query));

@@ -12,6 +12,7 @@
 //!
 //! Deliberately absent: files, the client port, metrics and signals. They are the process's.
 
+mod catch_up;
 mod directory;
 mod dispatch;
 mod others;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use caucus_api::placement::HealthSummary;
 use caucus_engine::{Engine, Stats};
 use caucus_peer::{Listener, Net};
 use caucus_placement::planner::Limits;
@@ -83,6 +84,10 @@ pub struct Surroundings {
     pub random: Random,
     /// Sees the engine's figures about once a second.
     pub on_stats: Arc<dyn Fn(&Stats) + Send + Sync>,
+    /// Receives the health of the cluster about once a second.
+    pub on_health: Arc<dyn Fn(&HealthSummary) + Send + Sync>,
+    /// Returns the cause of the last scheduled backup's failure, if it failed.
+    pub backup_failure: Arc<dyn Fn() -> Option<String> + Send + Sync>,
 }
 
 /// A node's parts.

@@ -1,18 +1,24 @@
 //! A node's report of every second: to the placement leader, and in its gauges.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use caucus_api::placement::{About, Leads, Load, ReplicaAbout, Report};
+use caucus_api::placement::{
+    About, Contact, HealthSummary, Leads, Load, ReplicaAbout, Report, Reported,
+};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::{PlacementClient, Roster};
 use caucus_engine::{Engine, Stats};
 use caucus_raft::{Group, Host};
 use caucus_ring::{LEVEL, NodeId};
+use caucus_router::Router;
 use caucus_shard::Shard;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::Surroundings;
+use crate::catch_up::CatchUp;
 use crate::own_placement::OwnPlacement;
 use crate::placement::ask_placement;
 
@@ -21,6 +27,8 @@ const RELEASE: &str = env!("CARGO_PKG_VERSION");
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// Every so many reports tell what is asked for.
 const LOAD_EVERY: u32 = 10;
+/// Without a response for this long, the placement group counts as unavailable. An ordinary election is shorter.
+const PLACEMENT_LOST_AFTER: Duration = Duration::from_millis(1900);
 
 /// Reports until the shutdown.
 pub(crate) struct Reporter {
@@ -31,21 +39,39 @@ pub(crate) struct Reporter {
     pub(crate) shard: Option<Shard>,
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) host: Arc<Host>,
-    pub(crate) on_stats: Arc<dyn Fn(&Stats) + Send + Sync>,
+    pub(crate) surroundings: Surroundings,
+    pub(crate) router: Router,
+    /// Cancelled when the node begins to shut down.
+    pub(crate) leaving: CancellationToken,
+    pub(crate) is_catching_up: AtomicBool,
 }
 
 impl Reporter {
-    pub(crate) async fn run(self, shutdown: CancellationToken) {
+    /// Reports every second, and at once when the node has caught up or begins to shut down.
+    pub(crate) async fn run(self, catch_up: CatchUp, shutdown: CancellationToken) {
+        let caught_up = async {
+            catch_up.wait().await;
+            self.is_catching_up.store(false, Ordering::Relaxed);
+            // The report comes first, so that the cluster's status is not behind the node's readiness.
+            self.report(&self.engine.stats(), None).await;
+            self.router.set_catching_up(false);
+        };
+        let leaving = async {
+            self.leaving.cancelled().await;
+            self.report(&self.engine.stats(), None).await;
+        };
+        let all = async { tokio::join!(self.report_periodically(), caught_up, leaving) };
+        shutdown.run_until_cancelled(all).await;
+    }
+
+    async fn report_periodically(&self) {
         let mut tick = tokio::time::interval(REPORT_EVERY);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut counted = Instant::now();
+        let (mut counted, mut delivered) = (Instant::now(), Instant::now());
         for number in 1_u32.. {
-            tokio::select! {
-                () = shutdown.cancelled() => return,
-                _ = tick.tick() => {}
-            }
+            tick.tick().await;
             let stats = self.engine.stats();
-            (self.on_stats)(&stats);
+            (self.surroundings.on_stats)(&stats);
             if let Some(shard) = &self.shard {
                 shard.gauge();
             }
@@ -57,9 +83,10 @@ impl Reporter {
                 }
                 Some(_) | None => None,
             };
-            tokio::select! {
-                () = shutdown.cancelled() => return,
-                () = self.report(&stats, load) => {}
+            if self.report(&stats, load).await {
+                delivered = Instant::now();
+            } else if delivered.elapsed() >= PLACEMENT_LOST_AFTER {
+                (self.surroundings.on_health)(&HealthSummary::without_placement());
             }
         }
     }
@@ -68,25 +95,38 @@ impl Reporter {
         let groups = self.host.groups();
         let replica = |group: &Group| {
             let progress = group.progress();
+            let contact = self.host.contact(group);
             ReplicaAbout {
                 group: group.id(),
                 replica: group.replica(),
                 last: progress.last,
                 applied: progress.applied,
                 stopped: progress.stopped.unwrap_or_default(),
+                contact: Some(Contact {
+                    term: contact.term,
+                    leads: contact.leads,
+                    has_leader: contact.has_leader,
+                    silent: contact.silent,
+                    out_of_sync: contact.out_of_sync,
+                }),
             }
         };
         About {
             release: RELEASE.to_owned(),
             disk_bytes: stats.disk_bytes + stats.wal_bytes,
             free_bytes: stats.free_bytes,
-            leaving: self.host.is_leaving(),
+            leaving: self.leaving.is_cancelled(),
             replicas: groups.iter().map(replica).collect(),
             level: LEVEL,
+            low_space: stats.low_space,
+            corruption: stats.corruption.clone().unwrap_or_default(),
+            backup_failure: (self.surroundings.backup_failure)().unwrap_or_default(),
+            catching_up: self.is_catching_up.load(Ordering::Relaxed),
         }
     }
 
-    async fn report(&self, stats: &Stats, load: Option<Load>) {
+    /// Returns whether the placement leader has responded.
+    async fn report(&self, stats: &Stats, load: Option<Load>) -> bool {
         let led = self.shard.as_ref().map(Shard::led).unwrap_or_default();
         let lead = |led: &caucus_shard::Led| Leads {
             group: led.group,
@@ -103,13 +143,23 @@ impl Reporter {
         let question = PlacementRequestBody::Report(report);
         match ask_placement(&self.own, &self.client, question, REPORT_EVERY).await {
             Ok(PlacementResponseBody::Reported(reported)) => {
-                self.roster.hear(reported.accounts);
-                if let (Some(shard), Some(wanted)) = (&self.shard, reported.hand_over) {
-                    shard.hand_over(wanted).await;
-                }
+                self.follow(*reported).await;
+                true
             }
-            Ok(_) => {}
-            Err(error) => tracing::debug!(%error, "a report was not delivered"),
+            Ok(_) => false,
+            Err(error) => {
+                tracing::debug!(%error, "a report was not delivered");
+                false
+            }
+        }
+    }
+
+    async fn follow(&self, reported: Reported) {
+        self.roster.hear(reported.accounts);
+        // A leader of an earlier release sends no summary.
+        (self.surroundings.on_health)(&reported.health.unwrap_or_default());
+        if let (Some(shard), Some(wanted)) = (&self.shard, reported.hand_over) {
+            shard.hand_over(wanted).await;
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,6 +24,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::catch_up::CatchUp;
 use crate::directory::AddressBook;
 use crate::dispatch::Dispatch;
 use crate::others::Others;
@@ -41,6 +43,8 @@ pub struct Node {
     surroundings: Surroundings,
     registration: Registration,
     shutdown: CancellationToken,
+    /// Cancelled when the node begins to transfer its leaderships before a stop.
+    leaving: CancellationToken,
     tasks: TaskTracker,
     engine: Arc<dyn Engine>,
     peers: Arc<Peers>,
@@ -146,6 +150,7 @@ impl Node {
             surroundings,
             registration,
             shutdown,
+            leaving: CancellationToken::new(),
             tasks,
             engine,
             peers,
@@ -191,6 +196,9 @@ impl Node {
         self.follow_placement(node, &maps, oracle);
         let roster = placement::roster(node, self.placement.clone(), self.client.clone());
         self.tasks.spawn(roster.clone().run(self.shutdown.clone()));
+        let followed = maps.subscribe();
+        let router = self.start_router(node, maps, shard.clone())?;
+        router.set_catching_up(true);
         let reporter = Reporter {
             node,
             roster: roster.clone(),
@@ -199,11 +207,14 @@ impl Node {
             shard: shard.clone(),
             engine: self.engine.clone(),
             host: self.host.clone(),
-            on_stats: self.surroundings.on_stats.clone(),
+            surroundings: self.surroundings.clone(),
+            router: router.clone(),
+            leaving: self.leaving.clone(),
+            is_catching_up: AtomicBool::new(true),
         };
-        self.tasks.spawn(reporter.run(self.shutdown.clone()));
-        let followed = maps.subscribe();
-        let router = self.start_router(node, maps, shard.clone())?;
+        let catch_up = CatchUp::new(node, self.host.clone(), followed.clone());
+        self.tasks
+            .spawn(reporter.run(catch_up, self.shutdown.clone()));
         others.set(Some(router.clone()));
         self.compact_by_itself(node, &router);
         Ok(Serving {
@@ -218,6 +229,7 @@ impl Node {
     /// Hands the leads of all groups here to other nodes, as far as these take them within `limit`; how many are left. To
     /// be called before [`Node::stop`] where other nodes go on.
     pub fn give_up_leads(&self, limit: Duration) -> BoxFuture<'_, usize> {
+        self.leaving.cancel();
         self.host.give_up_leads(Instant::now() + limit)
     }
 

@@ -1,5 +1,6 @@
 //! For operators: `caucus cluster`, `node`, `group`, `vnode`, `ring`, `rebalance` and `top`.
 
+mod health;
 mod progress;
 pub(crate) mod rebalance;
 pub(crate) mod ring;
@@ -15,8 +16,9 @@ use serde_json::{Value, json};
 use crate::ask::AskArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
-use crate::output::{Form, print_bytes};
+use crate::output::Form;
 
+use self::health::Wait;
 use self::progress::Progress;
 pub(crate) use self::ring::{Ring, Vnode, ring, vnode};
 
@@ -29,6 +31,10 @@ pub(crate) struct Args {
     /// `status`: only what is wrong, and what to do; the exit code is 1 then. `upgrade`: end an upgrade of all nodes.
     #[arg(value_enum)]
     what: Option<Show>,
+
+    /// For `status`.
+    #[command(flatten)]
+    wait: Wait,
 
     /// The cluster to ask, and the form of the answer.
     #[command(flatten)]
@@ -53,6 +59,15 @@ pub(crate) enum Node {
     Show {
         /// Its number.
         node: u32,
+        #[command(flatten)]
+        target: AskArgs,
+    },
+    /// Check that every group keeps a quorum of up-to-date voters without a node; exit with 1 otherwise.
+    SafeToStop {
+        /// The node's number.
+        node: u32,
+        #[command(flatten)]
+        wait: Wait,
         #[command(flatten)]
         target: AskArgs,
     },
@@ -181,15 +196,17 @@ pub(crate) struct Replica {
 
 /// Prints what a node knows of the cluster, or only what is wrong.
 pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
-    let form = args.target.output;
-    if args.what == Some(Show::Upgrade) {
-        let ask = Ask::new(Method::POST, "/v1/cluster/upgrade".to_owned());
-        return print_answer(&args.target, &ask.repeatable()).await;
-    }
-    let answer = ask(&args.target, &get("/v1/cluster".to_owned())).await?;
     match args.what {
-        Some(Show::Status) => status(&answer, form),
-        Some(Show::Upgrade) | None => show(answer, form),
+        Some(Show::Status) => health::status(&args.target, &args.wait).await,
+        _ if args.wait.wait => Err(Fatal {
+            code: 2,
+            message: "--wait applies only to `caucus cluster status`".to_owned(),
+        }),
+        Some(Show::Upgrade) => {
+            let ask = Ask::new(Method::POST, "/v1/cluster/upgrade".to_owned());
+            print_answer(&args.target, &ask.repeatable()).await
+        }
+        None => print(args.target, "/v1/cluster".to_owned()).await,
     }
 }
 
@@ -198,6 +215,7 @@ pub(crate) async fn node(command: Node) -> Result<(), Fatal> {
     match command {
         Node::List(target) => print(target, "/v1/nodes".to_owned()).await,
         Node::Show { node, target } => print(target, format!("/v1/nodes/{node}")).await,
+        Node::SafeToStop { node, wait, target } => health::safe_to_stop(node, &target, &wait).await,
         Node::Drain { change, wait } => {
             change.make(Method::POST, "/drain").await?;
             match wait {
@@ -376,23 +394,4 @@ fn show(mut answer: Value, form: Form) -> Result<(), Fatal> {
         Form::Json | Form::Yaml => {}
     }
     form.print(&answer)
-}
-
-/// The exit code is 1 if something is wrong, so that a script can wait until nothing is.
-fn status(cluster: &Value, form: Form) -> Result<(), Fatal> {
-    match form {
-        Form::Table => print_bytes(table::told(cluster).as_bytes())?,
-        Form::Json | Form::Yaml => {
-            let fields = ["status", "problems", "epoch"];
-            let fields = fields.map(|name| (name.to_owned(), cluster[name].clone()));
-            form.print(&Value::from_iter(fields))?;
-        }
-    }
-    match cluster["status"] == "healthy" {
-        true => Ok(()),
-        false => Err(Fatal {
-            code: 1,
-            message: String::new(),
-        }),
-    }
 }

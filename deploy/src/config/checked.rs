@@ -39,6 +39,11 @@ impl Checked {
         or_else(&self.listen.advertise_peer, || self.listen.peer.to_string())
     }
 
+    /// The address of the plain port for probes and metrics, if there is one.
+    pub(crate) fn probes(&self) -> Option<SocketAddr> {
+        self.listen.probes.parse().ok()
+    }
+
     /// Where ZooKeeper's clients are served, if anywhere.
     pub(crate) fn zookeeper(&self) -> Option<SocketAddr> {
         self.listen.zookeeper.parse().ok()

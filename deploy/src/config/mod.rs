@@ -122,6 +122,8 @@ pub(crate) struct Listen {
     pub(crate) peer: SocketAddr,
     /// For ZooKeeper's clients; empty: none.
     pub(crate) zookeeper: String,
+    /// For probes and metrics over plain HTTP; empty: none.
+    pub(crate) probes: String,
     /// `host:port`; empty: as `client`.
     pub(crate) advertise_client: String,
     /// `host:port`; empty: as `peer`.

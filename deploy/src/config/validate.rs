@@ -201,6 +201,21 @@ impl Listen {
         if self.client == self.peer {
             return Err("listen.peer: the same as listen.client".to_owned());
         }
+        for (field, address) in [("zookeeper", &self.zookeeper), ("probes", &self.probes)] {
+            match address.parse::<SocketAddr>() {
+                Ok(address) if address == self.client || address == self.peer => {
+                    return Err(format!(
+                        "listen.{field}: {address} is already the client or the peer address"
+                    ));
+                }
+                Err(_) if !address.is_empty() => {
+                    return Err(format!(
+                        "listen.{field}: `{address}` is not an IP address with a port"
+                    ));
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
         advertised("client", self.client, &self.advertise_client)?;
         advertised("peer", self.peer, &self.advertise_peer)
     }

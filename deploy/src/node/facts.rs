@@ -40,6 +40,7 @@ pub(super) fn database(stats: &Stats) -> Database {
         bytes,
         data_bytes,
         is_full: false,
+        is_corrupt: stats.corruption.is_some(),
     }
 }
 

@@ -9,6 +9,7 @@ mod encrypted;
 mod facts;
 mod leaving;
 mod porter;
+mod probes;
 mod storage;
 pub(crate) mod supervisor;
 mod telemetry;
@@ -45,6 +46,7 @@ pub(crate) use self::leaving::Stop;
 use self::backups::Schedule;
 use self::facts::Facts;
 use self::porter::{Closed, Porter};
+use self::probes::ProbePort;
 use self::telemetry::{Telemetry, Watched};
 use crate::config::{Checked, PeerTls, Role};
 use crate::identity::{self, DataDir};
@@ -123,6 +125,7 @@ pub(crate) async fn run(config: Checked, stop: Stop) -> Result<(), NodeError> {
     let (door, peers_door, audit, schedule, zookeeper) = doors(&config).await?;
     let doors = [door.acceptor().cloned(), peers_door.clone()];
     let telemetry = telemetry::install(unix_ms(), doors).map_err(NodeError::System)?;
+    let probes = ProbePort::open(&config, telemetry.text(None), &shutdown).await?;
     let has_started = shutdown.child_token();
     let client_port = tokio::spawn(hold_port(
         client_port,
@@ -162,6 +165,7 @@ pub(crate) async fn run(config: Checked, stop: Stop) -> Result<(), NodeError> {
             engine,
         };
         let here = here(&config, number, &telemetry, (watched, &schedule));
+        probes.started(&roles.router, &here.metrics_text);
         has_started.cancel();
         let system = |error: JoinError| NodeError::System(error.to_string());
         let ports = (client_port.await.map_err(system)?, door, audit, zookeeper);
@@ -436,6 +440,8 @@ fn surroundings() -> Surroundings {
     Surroundings {
         random: Arc::new(fill_random),
         on_stats: Arc::new(telemetry::gauge),
+        on_health: Arc::new(telemetry::health::record),
+        backup_failure: Arc::new(|| None),
     }
 }
 

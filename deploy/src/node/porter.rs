@@ -1,15 +1,15 @@
-//! The client port while no requests are taken there: the node is starting, or it hasn't the role `router`.
+//! A port that takes no requests: `listen.probes`, and the client port while the node starts or lacks the role `router`.
 //!
 //! Machines that look after the node get their answers all the same, and everybody else hears at once why there is none.
 
 use std::convert::Infallible;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_frontend::http::{Code, MetricsText};
-use caucus_router::Router;
+use caucus_router::{Readiness, Router};
 use caucus_tls::Door;
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
@@ -39,6 +39,8 @@ pub(super) enum Closed {
     Starting,
     /// It hasn't the role for it. Its own router, which serves the node itself, knows how the groups are.
     NoRouter(Router),
+    /// The port is `listen.probes`. The router is set once the node has started.
+    ProbesOnly(Arc<OnceLock<Router>>),
 }
 
 /// Answers in place of the API.
@@ -113,7 +115,7 @@ impl Porter {
         match head.uri.path() {
             "/healthz" | "/livez" if is_read => text(StatusCode::OK, "ok\n".to_owned()),
             "/metrics" if is_read => text(StatusCode::OK, (self.metrics_text)()),
-            "/readyz" if is_read => match self.unready().await {
+            "/readyz" if is_read => match self.unready(Router::node_readiness).await {
                 None => answer(StatusCode::OK, "application/json", json!({"ready": true})),
                 Some(reason) => answer(
                     StatusCode::SERVICE_UNAVAILABLE,
@@ -122,7 +124,7 @@ impl Porter {
                 ),
             },
             // As etcd says it.
-            "/health" if is_read => match self.unready().await {
+            "/health" if is_read => match self.unready(Router::readiness).await {
                 None => answer(
                     StatusCode::OK,
                     "application/json",
@@ -139,17 +141,29 @@ impl Porter {
     }
 
     /// The reason that the node isn't ready, if it isn't.
-    async fn unready(&self) -> Option<&'static str> {
-        let Closed::NoRouter(router) = &self.closed else {
-            return Some("the node is starting");
+    async fn unready<'a, F: Future<Output = Readiness>>(
+        &'a self,
+        check: impl FnOnce(&'a Router, Instant) -> F,
+    ) -> Option<&'static str> {
+        let router = match &self.closed {
+            Closed::Starting => None,
+            Closed::NoRouter(router) => Some(router),
+            Closed::ProbesOnly(router) => router.get(),
         };
-        let readiness = router.readiness(Instant::now() + READY_TIMEOUT).await;
-        readiness.missing()
+        match router {
+            Some(router) => check(router, Instant::now() + READY_TIMEOUT)
+                .await
+                .missing(),
+            None => Some("the node is starting"),
+        }
     }
 
     fn refusal(&self, head: &http::request::Parts) -> Response<Full<Bytes>> {
         let detail = match self.closed {
             Closed::Starting => "this node is starting and not part of its cluster yet",
+            Closed::ProbesOnly(_) => {
+                "this port serves only probes and metrics; use the client port"
+            }
             Closed::NoRouter(_) => {
                 "this node takes no requests of clients: its node.roles lack `router`; ask one that has it"
             }

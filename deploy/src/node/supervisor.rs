@@ -49,7 +49,7 @@ pub(super) async fn tell_when_ready(router: &Router, closing: &CancellationToken
     }
     let ready = async {
         loop {
-            let readiness = router.readiness(Instant::now() + READY_TIMEOUT).await;
+            let readiness = router.node_readiness(Instant::now() + READY_TIMEOUT).await;
             if readiness.missing().is_none() {
                 break tell(NotifyState::Ready);
             }

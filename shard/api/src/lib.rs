@@ -34,6 +34,7 @@ pub mod arrange;
 pub mod backup;
 mod failure;
 mod groups;
+pub mod health;
 pub mod interests;
 pub mod limits;
 pub mod range;

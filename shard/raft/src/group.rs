@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::confirm::Confirmer;
 use crate::log::Log;
 use crate::metrics;
-use crate::net::LeaderChecks;
+use crate::net::{Acked, LeaderChecks};
 use crate::pulse::Heard;
 use crate::state::{Damage, StateView, applied, write_in_time};
 use crate::transfer::Door;
@@ -59,6 +59,7 @@ pub struct Group {
     view: StateView,
     pub(crate) log: Arc<Log>,
     pub(crate) heard: Arc<Heard>,
+    pub(crate) acked: Arc<Acked>,
     pub(crate) door: Arc<Door>,
     confirmer: Arc<Confirmer>,
     leadership: watch::Receiver<Leadership>,
@@ -74,6 +75,7 @@ impl Group {
         (view, damage): (StateView, Damage),
         log: Arc<Log>,
         leader_checks: Arc<LeaderChecks>,
+        acked: Arc<Acked>,
     ) -> Group {
         let meters = Arc::new(metrics::Group::new());
         let leaders = Arc::default();
@@ -99,6 +101,7 @@ impl Group {
             view,
             log,
             heard: Arc::new(Heard::never()),
+            acked,
             door: Arc::new(Door::open()),
             leadership,
             meters,

@@ -23,7 +23,7 @@ use crate::net::{
 };
 use crate::state::{Adapter, Damage, Places, StateMachine, StateView, applied, write_now};
 use crate::types::Raft;
-use crate::{Group, HostError, Options, metrics, pulse};
+use crate::{Contact, Group, HostError, Options, metrics, pulse};
 
 /// Logs are trimmed, marks written and gauges set this often.
 const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
@@ -124,6 +124,11 @@ impl Host {
         self.lock().values().cloned().collect()
     }
 
+    /// A replica's contact with the rest of its group.
+    pub fn contact(&self, group: &Group) -> Contact {
+        group.contact(self.options.contact_timeout())
+    }
+
     /// Whether one of a group's first members may begin with an empty log: the others say that nothing was committed
     /// yet, so it can't have lost anything. `others`: their replicas and peer addresses. False also if too many of them
     /// don't answer within `limit`; then it is to be asked again.
@@ -168,6 +173,7 @@ impl Host {
         let adapter = Adapter::open(machine, view.clone(), log.clone(), self.places.clone())?;
         log.check_reaches(adapter.applied())
             .map_err(|error| self.refusal(group, replica, error))?;
+        let acked = Arc::new(Acked::default());
         let dialers = DialerFactory {
             group,
             peers: self.peers.clone(),
@@ -175,7 +181,7 @@ impl Host {
             snapshot_chunk_bytes: self.options.snapshot_chunk_bytes,
             appended: log.appended.clone(),
             needed: log.needed.clone(),
-            acked: Arc::new(Acked::default()),
+            acked: acked.clone(),
         };
         let raft = Raft::new(
             replica,
@@ -197,6 +203,7 @@ impl Host {
             (view, damage),
             log.clone(),
             self.leader_checks.clone(),
+            acked,
         );
         let receiver = ReplicaReceiver::new(
             raft,

@@ -57,6 +57,7 @@
 
 mod campaign;
 mod confirm;
+mod contact;
 mod doubt;
 mod error;
 mod group;
@@ -76,6 +77,7 @@ mod types;
 mod wire;
 
 pub use confirm::{Backing, Confirmed};
+pub use contact::Contact;
 pub use error::{ConfirmError, HostError, ProposeError, TransferError};
 pub use group::{Group, Leadership, Progress};
 pub use host::{Host, HostParts};

@@ -28,6 +28,11 @@ impl Options {
     pub(crate) fn lease(&self) -> Duration {
         Duration::from_millis(self.election_timeout_ms_max)
     }
+
+    /// The silence after which health reports count a peer as lost. It outlasts an ordinary election.
+    pub(crate) fn contact_timeout(&self) -> Duration {
+        (2 * self.lease()).max(Duration::from_millis(1500))
+    }
 }
 
 impl Default for Options {

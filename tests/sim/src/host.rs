@@ -343,5 +343,7 @@ fn surroundings() -> Surroundings {
             Ok(())
         }),
         on_stats: Arc::new(|_| ()),
+        on_health: Arc::new(|_| ()),
+        backup_failure: Arc::new(|| None),
     }
 }

@@ -7,6 +7,7 @@
 //! ```
 
 mod aliases;
+pub(super) mod health;
 #[cfg(test)]
 mod page;
 mod state;
@@ -135,7 +136,7 @@ pub(super) fn install(unix_ms: u64, doors: Doors) -> Result<Telemetry, String> {
 }
 
 /// Gives each metric of a node its unit and meaning, and returns them all.
-fn describe_all() -> [&'static [Metric]; 10] {
+fn describe_all() -> [&'static [Metric]; 11] {
     [
         caucus_frontend::metrics::describe(),
         caucus_frontend::zookeeper::describe_metrics(),
@@ -144,6 +145,7 @@ fn describe_all() -> [&'static [Metric]; 10] {
         caucus_raft::describe_metrics(),
         caucus_placement::describe_metrics(),
         describe(),
+        health::describe(),
         super::traffic::describe(),
         super::backups::describe(),
         state::describe(),

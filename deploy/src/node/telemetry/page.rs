@@ -16,14 +16,14 @@ const HEAD: &str = "\
 # Metrics
 
 What a node tells at `/metrics`, in Prometheus' text format. This page is made from the code: a test compares them.
-[Operations](operations.md#metrics) says which metrics are worth a look, [monitoring](monitoring.md) has alerts and
-dashboards.
+[Monitoring](monitoring.md) has the alerts and dashboards.
 
 A series is there from the first time that something is counted. Numbers are those of one node, since it was started.
 ";
 
 /// The heading of each part, and how the names of its metrics begin.
-const PARTS: [(&str, &[&str]); 14] = [
+const PARTS: [(&str, &[&str]); 15] = [
+    ("Health", &["caucus_cluster_"]),
     ("HTTP", &["caucus_http_"]),
     ("etcd's API", &["caucus_etcd_"]),
     ("ZooKeeper's protocol", &["caucus_zookeeper_"]),
@@ -47,7 +47,7 @@ const PARTS: [(&str, &[&str]); 14] = [
 ];
 
 /// Whatever a label can be is known beforehand: clients can't make more of them.
-const LABELS: [(&str, &str); 18] = [
+const LABELS: [(&str, &str); 20] = [
     ("call", "a call of etcd's API, as `Range`"),
     (
         "code",
@@ -61,6 +61,7 @@ const LABELS: [(&str, &str); 18] = [
         "the service of a call, as `etcdserverpb.KV`",
     ),
     ("grpc_type", "`unary`"),
+    ("kind", "the [kind of a problem](operations.md#health)"),
     (
         "limit",
         "what there would be too much of: `requests`, `watches`, `leases`, `keys`, `bytes`",
@@ -79,6 +80,7 @@ const LABELS: [(&str, &str); 18] = [
         "route",
         "a place in the HTTP API, as `/v1/kv/{key}`; never a key",
     ),
+    ("status", "`healthy`, `degraded`, `unavailable`"),
     ("To", "as `node`, in hexadecimal"),
     ("version", "the release"),
 ];

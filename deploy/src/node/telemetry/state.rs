@@ -34,7 +34,7 @@ caucus_metrics::table! {
     OPEN_FILES = describe_gauge "process_open_fds" in Count;
     /// Files that may be open
     MAX_FILES = describe_gauge "process_max_fds" in Count;
-    /// Whether each group that has a replica here has a leader
+    /// Whether each group that has a replica here has a leader that a quorum follows
     HAS_LEADER = describe_gauge "etcd_server_has_leader" in Count;
     /// Whether this node leads the placement group
     IS_LEADER = describe_gauge "etcd_server_is_leader" in Count;
@@ -99,17 +99,15 @@ impl Page {
     pub(super) fn node(&mut self, watched: &Watched, counted: &str) {
         let groups = watched.host.groups();
         if !groups.is_empty() {
-            self.leaders(&groups);
+            self.leaders(&watched.host, &groups);
             self.proposals(&groups);
             self.add(FAILED, failed_proposals(counted));
         }
         self.database(&watched.engine.stats());
     }
 
-    fn leaders(&mut self, groups: &[Group]) {
-        let led = groups
-            .iter()
-            .all(|group| group.leadership().leader.is_some());
+    fn leaders(&mut self, host: &Host, groups: &[Group]) {
+        let led = groups.iter().all(|group| host.contact(group).has_leader);
         self.add(HAS_LEADER, u8::from(led));
         let leads = |group: &Group| group.id() == GroupId::PLACEMENT.0 && group.leadership().here;
         self.add(IS_LEADER, u8::from(groups.iter().any(leads)));

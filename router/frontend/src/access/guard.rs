@@ -427,6 +427,14 @@ impl Frontend {
         self.shared.router.readiness(deadline).await
     }
 
+    pub(crate) async fn node_readiness(&self, deadline: Instant) -> Readiness {
+        self.shared.router.node_readiness(deadline).await
+    }
+
+    pub(crate) async fn health(&self, deadline: Instant) -> caucus_api::placement::HealthSummary {
+        self.shared.router.health(deadline).await
+    }
+
     pub(crate) fn is_leaving(&self) -> bool {
         self.shared.router.is_leaving()
     }

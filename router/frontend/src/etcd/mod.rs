@@ -81,6 +81,8 @@ pub struct Database {
     pub data_bytes: u64,
     /// Whether writes are refused for want of space.
     pub is_full: bool,
+    /// Whether corruption has been found in it.
+    pub is_corrupt: bool,
 }
 
 /// Settings of the API.

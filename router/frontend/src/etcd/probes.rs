@@ -83,8 +83,11 @@ async fn version() -> Response {
 
 async fn health(State(etcd): State<Arc<Etcd>>, Query(asked): Asked) -> Response {
     let is_local = asked.contains(&("serializable".to_owned(), "true".to_owned()));
-    let reason = if etcd.node.database().is_full && !excludes(&asked, "NOSPACE") {
+    let database = etcd.node.database();
+    let reason = if database.is_full && !excludes(&asked, "NOSPACE") {
         "ALARM NOSPACE".to_owned()
+    } else if database.is_corrupt && !excludes(&asked, "CORRUPT") {
+        "ALARM CORRUPT".to_owned()
     } else if is_local {
         String::new()
     } else {
@@ -173,7 +176,10 @@ impl Etcd {
 
     async fn passes(&self, check: Check) -> Result<(), String> {
         match check {
-            // A node with damaged files doesn't start or heals, and there are no learners among members.
+            Check::Corruption if self.node.database().is_corrupt => {
+                Err("alarm activated: CORRUPT".to_owned())
+            }
+            // Members are never learners.
             Check::Corruption | Check::Learner => Ok(()),
             Check::LocalRead => {
                 // An engine that hangs doesn't answer, and whoever probes gives up.

@@ -445,6 +445,7 @@ fn cold_routes(cold: Cold) -> axum::Router {
         .route("/v1/rebalance/explain", get(operator::explain))
         .route("/v1/nodes", get(operator::nodes))
         .route("/v1/nodes/{node}", get(operator::node))
+        .route("/v1/nodes/{node}/safe-to-stop", get(operator::safe_to_stop))
         .route("/v1/groups", get(operator::groups))
         .route("/v1/groups/{group}", get(operator::group))
         .route("/v1/routes", get(operator::routes))

@@ -26,7 +26,7 @@ pub(super) fn operations() -> Vec<Operation> {
         get(
             "readyz",
             "/readyz",
-            "Whether every data group answers this node",
+            "Whether this node has caught up and can serve requests",
         )
         .plain()
         .gives(200, ready())
@@ -51,18 +51,23 @@ fn plain(text: String) -> Answer {
     reply::typed(StatusCode::OK, HeaderValue::from_static(PLAIN), text)
 }
 
-/// `GET /readyz`: whether every group answers. With parameters it is etcd's probe of this name, which answers in
-/// another form.
+/// `GET /readyz`: whether this node has caught up and reaches a data group. With parameters it is etcd's probe of
+/// this name, which answers in another form.
 pub(super) async fn readyz(State(cold): State<Cold>) -> Answer {
-    let readiness = cold.router.readiness(Instant::now() + READY_TIMEOUT).await;
+    let readiness = cold
+        .router
+        .node_readiness(Instant::now() + READY_TIMEOUT)
+        .await;
     let Some(reason) = readiness.missing() else {
         return reply::json(StatusCode::OK, br#"{"ready":true}"#.to_vec());
     };
     let silent = match readiness {
         Readiness::Silent(groups) => groups,
-        Readiness::Ready | Readiness::NoMap | Readiness::NoGroups | Readiness::Leaving => {
-            Vec::new()
-        }
+        Readiness::Ready
+        | Readiness::NoMap
+        | Readiness::NoGroups
+        | Readiness::CatchingUp
+        | Readiness::Leaving => Vec::new(),
     };
     reply::object(StatusCode::SERVICE_UNAVAILABLE, |object| {
         object.boolean("ready", false);

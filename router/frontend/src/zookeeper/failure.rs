@@ -25,7 +25,10 @@ impl From<Error> for Failure {
             Reason::Denied(_) => Failure::Told(Code::NoAuth),
             Reason::Limited(_) => Failure::Told(Code::QuotaExceeded),
             Reason::Invalid(_) => Failure::Told(Code::BadArguments),
-            _ => Failure::Cut(error.to_string()),
+            _ => {
+                metrics::counter!(super::metrics::SERVER_ERRORS_TOTAL).increment(1);
+                Failure::Cut(error.to_string())
+            }
         }
     }
 }

@@ -12,6 +12,8 @@ caucus_metrics::table! {
     pub(crate) CONNECTIONS = describe_gauge "caucus_zookeeper_connections" in Count;
     /// Requests of ZooKeeper's clients answered, by operation and result
     pub(crate) REQUESTS_TOTAL = describe_counter "caucus_zookeeper_requests_total" in Count by "operation" "result";
+    /// Requests and session handshakes of ZooKeeper's clients that failed because the store was unavailable, overloaded or full
+    pub(crate) SERVER_ERRORS_TOTAL = describe_counter "caucus_zookeeper_server_errors_total" in Count;
     /// Time from when a request's turn comes to its answer
     pub(crate) REQUEST_DURATION_SECONDS = describe_histogram "caucus_zookeeper_request_duration_seconds" in Seconds by "operation";
     /// Watches that ZooKeeper's clients have here
@@ -60,6 +62,8 @@ struct PerOperation {
 
 impl Default for Meters {
     fn default() -> Meters {
+        // A series that starts with the first error would hide that error from `rate`.
+        counter!(SERVER_ERRORS_TOTAL).increment(0);
         Meters {
             totals: Totals::default(),
             connections: gauge!(CONNECTIONS),

@@ -1,18 +1,32 @@
 //! The four letters with which people and monitors ask a server how it is.
 
 use std::fmt::Write as _;
+use std::time::Duration;
 
+use caucus_api::health::Access;
 use caucus_ring::Revision;
 use caucus_router::Listing;
+use tokio::time::Instant;
 
 use super::tree::Tree;
 
 /// Old clients ask for it: from 3.5 on they know all that is here.
 const VERSION: &str = "3.9.0-caucus";
+/// ZooKeeper's response without a quorum. Monitors match this text.
+const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests\n";
+/// The time to reach the placement leader. It outlasts an ordinary election.
+const HEALTH_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The answer to a word; `None`: it is none of them.
 pub(super) async fn answer(tree: &Tree, word: &[u8]) -> Option<String> {
+    let access = match word {
+        b"isro" | b"conf" | b"srvr" | b"stat" | b"mntr" | b"wchs" => Some(access(tree).await),
+        _ => None,
+    };
     Some(match word {
+        b"isro" if access == Some(Access::Unavailable) => "null".to_owned(),
+        b"isro" if access == Some(Access::ReadOnly) => "ro".to_owned(),
+        _ if access == Some(Access::Unavailable) => NOT_SERVING.to_owned(),
         b"ruok" => "imok".to_owned(),
         b"isro" => "rw".to_owned(),
         b"envi" => format!("Environment:\nzookeeper.version={VERSION}\nhost.name=caucus\n"),
@@ -30,6 +44,15 @@ pub(super) async fn answer(tree: &Tree, word: &[u8]) -> Option<String> {
         }
         _ => return None,
     })
+}
+
+/// The requests that the tree's group serves, according to the health model.
+async fn access(tree: &Tree) -> Access {
+    let Some(map) = tree.frontend.map().filter(|map| map.has_owners()) else {
+        return Access::Unavailable;
+    };
+    let health = tree.frontend.health(Instant::now() + HEALTH_TIMEOUT).await;
+    health.access(map.locate(&tree.root).1)
 }
 
 fn conf(tree: &Tree) -> String {

@@ -44,10 +44,13 @@ async fn probes() {
     let mut client = door.client().await;
     assert_eq!(client.get("/healthz").await.status, 200);
     assert_eq!(&client.get("/metrics").await.body[..], b"caucus_test 1\n");
-    door.groups.fail([Some(Failure::NoSpace)]);
+    let groups = support::GROUPS as usize;
+    door.groups.fail(vec![Some(Failure::NoSpace); groups]);
     let ready = client.get("/readyz").await;
     assert_eq!(ready.status, 503);
-    assert_eq!(ready.json()["groups"].as_array().unwrap().len(), 1);
+    assert_eq!(ready.json()["groups"].as_array().unwrap().len(), groups);
+    // The outage of one group does not take the node out of service.
+    door.groups.fail([Some(Failure::NoSpace)]);
     let ready = client.get("/readyz").await;
     assert_eq!(
         (ready.status.as_u16(), ready.json()["ready"].clone()),

@@ -7,14 +7,24 @@
 
 use std::collections::HashMap;
 use std::sync::Mutex;
+use std::time::Duration;
 
 use openraft::raft::{StreamAppendError, StreamAppendResult};
+use tokio::time::Instant;
 
 use crate::types::TypeConfig;
 
-/// By follower: the term that this node led in, and the last index confirmed in it.
+/// The responses of followers to this replica while it led.
 #[derive(Debug, Default)]
-pub(crate) struct Acked(Mutex<HashMap<u64, (u64, u64)>>);
+pub(crate) struct Acked(Mutex<HashMap<u64, Follower>>);
+
+#[derive(Debug, Default)]
+struct Follower {
+    /// The term that this replica led in, and the last index confirmed in it.
+    confirmed: Option<(u64, u64)>,
+    /// The arrival of the last usable response. openraft notes the time of the request, which a slow disk makes look old.
+    responded: Option<Instant>,
+}
 
 impl Acked {
     /// Takes a follower's answer in `term`; whether the follower contradicts itself with it.
@@ -25,18 +35,29 @@ impl Acked {
         answer: &StreamAppendResult<TypeConfig>,
     ) -> bool {
         let mut all = self.0.lock().expect("no panic under this lock");
-        let known = all.get(&follower).filter(|known| known.0 == term).copied();
+        let follower = all.entry(follower).or_default();
+        let known = follower.confirmed.filter(|known| known.0 == term);
         match answer {
             Ok(Some(matched)) => {
                 let last = known.map_or(0, |known| known.1).max(matched.index);
-                all.insert(follower, (term, last));
-                false
+                follower.confirmed = Some((term, last));
             }
             Err(StreamAppendError::Conflict(missing)) => {
-                known.is_some_and(|known| missing.index <= known.1)
+                if known.is_some_and(|known| missing.index <= known.1) {
+                    return true;
+                }
             }
-            Ok(None) | Err(StreamAppendError::HigherVote(_)) => false,
+            Ok(None) => {}
+            Err(StreamAppendError::HigherVote(_)) => return false,
         }
+        follower.responded = Some(Instant::now());
+        false
+    }
+
+    /// The time since a follower's last response; `None` if it has never responded.
+    pub(crate) fn silence(&self, follower: u64) -> Option<Duration> {
+        let all = self.0.lock().expect("no panic under this lock");
+        Some(all.get(&follower)?.responded?.elapsed())
     }
 }
 

@@ -7,7 +7,7 @@ import { every, to } from './page.js';
 import { Pager, badge, percentage, same, size, table } from './ui.js';
 import { h, patch } from './view.js';
 
-const REFRESH = 2_000;
+const REFRESH = 1_000;
 /** What the status means. @type {Record<string, ['good' | 'warn' | 'bad', string]>} */
 const STATES = {
   healthy: ['good', 'Nothing is wrong.'],
@@ -72,7 +72,7 @@ function fact(name, value) {
 
 /** @param {any} cluster */
 function nodes({ nodes }) {
-  const kind = (/** @type {any} */ node) => (node.state === 'up' ? 'good' : node.state === 'suspect' ? 'bad' : 'warn');
+  const kind = (/** @type {any} */ node) => (node.state === 'up' ? 'good' : ['silent', 'suspect'].includes(node.state) ? 'bad' : 'warn');
   return table(
     'Nodes',
     [

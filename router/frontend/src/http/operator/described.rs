@@ -29,6 +29,20 @@ fn views() -> Vec<Operation> {
         get("get_node", "/v1/nodes/{node}", "A node with its replicas")
             .gives(200, node_with_groups())
             .fails(node),
+        get(
+            "get_safe_to_stop",
+            "/v1/nodes/{node}/safe-to-stop",
+            "Whether every group keeps a quorum without a node",
+        )
+        .gives(
+            200,
+            fields()
+                .numbers("node")
+                .booleans("safe")
+                .list("reasons", text())
+                .named("SafeToStop"),
+        )
+        .fails(node),
         get("list_groups", "/v1/groups", "All data groups").gives(200, list(of_group())),
         get(
             "get_group",
@@ -63,7 +77,7 @@ fn views() -> Vec<Operation> {
 fn cluster() -> Value {
     let problem = fields()
         .has("status", word("healthy degraded unavailable"))
-        .texts("problem advice");
+        .texts("kind problem advice");
     let placement = fields().list("replicas", replica());
     fields()
         .has("status", word("healthy degraded unavailable"))
@@ -77,7 +91,7 @@ fn cluster() -> Value {
 }
 
 fn of_node() -> Fields {
-    let state = word("up leaving draining suspect unknown");
+    let state = word("up leaving draining silent suspect unknown");
     fields()
         .numbers("node replicas leads")
         .has("state", state)

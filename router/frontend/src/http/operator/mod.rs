@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `GET /v1/cluster` | everything, and what is wrong with it |
 //! | `GET /v1/nodes`, `/v1/nodes/{n}` | nodes; one with its replicas |
+//! | `GET /v1/nodes/{n}/safe-to-stop` | whether every group keeps a quorum without the node |
 //! | `GET /v1/groups`, `/v1/groups/{g}` | groups with their replicas; group 0 is the placement group |
 //! | `GET /v1/vnodes?group=`, `/v1/vnodes/{v}` | who owns which part of the ring |
 //! | `GET /v1/ring`, `?key=` | the ring's shares; where a key lives |
@@ -25,6 +26,7 @@ mod seen;
 mod top;
 
 pub(super) use self::described::operations;
+pub(super) use self::health::safe_to_stop;
 pub(super) use self::key::named;
 pub(super) use self::routes::routes;
 pub(super) use self::seen::no_map;
@@ -53,10 +55,10 @@ pub(super) async fn cluster(State(cold): State<Cold>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
         let seen = Seen::look(&cold.router).await?;
-        let problems = health::problems(&seen);
+        let (status, problems) = health::status_and_problems(&seen);
         let map = &seen.map;
         Ok(json!({
-            "status": health::status(&problems),
+            "status": status,
             "problems": problems,
             "cluster_id": map.cluster_id().to_string(),
             "epoch": map.epoch().0,

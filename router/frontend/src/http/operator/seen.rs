@@ -1,9 +1,10 @@
 //! The cluster at a moment: its map, and the reports of its nodes.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use caucus_api::health::{Liveness, View};
 use caucus_api::placement::{About, NodeSeen, ReplicaAbout, Reported};
 use caucus_ring::{ClusterMap, Group, GroupId, Node, NodeId, Replica};
 use serde_json::{Value, json};
@@ -13,8 +14,8 @@ use super::ring::{Shares, shares};
 use crate::Frontend;
 use crate::http::problem::{Code, Problem};
 
-/// The time that the answer waits for the placement leader's knowledge beyond the map.
-pub(super) const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
+/// The time that the response waits for the placement leader's reports. It outlasts an ordinary election.
+pub(super) const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// See the module.
 pub(super) struct Seen {
@@ -22,7 +23,9 @@ pub(super) struct Seen {
     /// `None`: no leader of the placement group answers.
     pub(super) reported: Option<Reported>,
     /// The leader of each group when this router asked it last, which may be long ago.
-    pub(super) asked: HashMap<GroupId, NodeId>,
+    asked: HashMap<GroupId, NodeId>,
+    /// These groups have no leader, whichever replica was the last one.
+    without_quorum: HashSet<GroupId>,
 }
 
 impl Seen {
@@ -34,13 +37,26 @@ impl Seen {
         if let Ok(leader @ 1..) = u32::try_from(router.placement_facts().leader) {
             asked.insert(GroupId::PLACEMENT, NodeId(leader));
         }
-        Ok(Seen {
+        let deadline = Instant::now() + REPORT_TIMEOUT;
+        let mut seen = Seen {
             asked,
-            reported: router
-                .placement_report(Instant::now() + REPORT_TIMEOUT)
-                .await,
+            reported: router.placement_report(deadline).await,
             map,
-        })
+            without_quorum: HashSet::from([GroupId::PLACEMENT]),
+        };
+        if seen.reported.is_some() {
+            let view = seen.view();
+            let groups = seen.map.groups().iter().chain([seen.map.placement()]);
+            let lost = groups.filter(|group| !view.has_quorum(group));
+            seen.without_quorum = lost.map(|group| group.id).collect();
+        }
+        Ok(seen)
+    }
+
+    /// The input of the health model.
+    pub(super) fn view(&self) -> View<'_> {
+        let reports = self.reported.as_ref().map(|reported| &*reported.nodes);
+        View::new(&self.map, reports)
     }
 
     /// The placement leader's knowledge of a node; nothing of one whose release doesn't tell.
@@ -63,6 +79,9 @@ impl Seen {
 
     /// As the leader itself reported, if it did.
     pub(super) fn leader(&self, group: &Group) -> Option<NodeId> {
+        if self.without_quorum.contains(&group.id) {
+            return None;
+        }
         let reports = self.reported.as_ref().map_or(&[][..], |told| &told.leads);
         let leads = reports.iter().find(|leads| leads.group == group.id.0);
         let replica = leads.and_then(|leads| {
@@ -122,6 +141,7 @@ impl Seen {
             "state": match is_suspect {
                 None => "unknown",
                 Some(true) => "suspect",
+                Some(false) if heard.map(Liveness::of) == Some(Liveness::Silent) => "silent",
                 Some(false) if self.map.under_way().draining.contains(&node.id) => "draining",
                 Some(false) if about.is_some_and(|about| about.leaving) => "leaving",
                 Some(false) => "up",

@@ -1,0 +1,85 @@
+//! The end of a node's start: every voter on it has caught up with its leader.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use caucus_raft::Host;
+use caucus_ring::{ClusterMap, Group, NodeId};
+use tokio::sync::watch;
+
+/// The interval between checks starts short, because most starts are, and grows up to the maximum.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(20);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(250);
+
+/// Tracks the replicas of a starting node.
+pub(crate) struct CatchUp {
+    node: NodeId,
+    host: Arc<Host>,
+    maps: watch::Receiver<Option<Arc<ClusterMap>>>,
+    /// The first commit index that each replica has received. A busy leader's latest one is always ahead.
+    targets: BTreeMap<u64, u64>,
+}
+
+impl CatchUp {
+    pub(crate) fn new(
+        node: NodeId,
+        host: Arc<Host>,
+        maps: watch::Receiver<Option<Arc<ClusterMap>>>,
+    ) -> CatchUp {
+        CatchUp {
+            node,
+            host,
+            maps,
+            targets: BTreeMap::new(),
+        }
+    }
+
+    /// Completes when the node has caught up; never, if one of its voters cannot run.
+    pub(crate) async fn wait(mut self) {
+        let mut interval = CHECK_INTERVAL_MIN;
+        loop {
+            let map = self.maps.borrow().clone();
+            if map.is_some_and(|map| self.is_done(&map)) {
+                return;
+            }
+            tokio::time::sleep(interval).await;
+            interval = (interval + Duration::from_millis(1)).min(CHECK_INTERVAL_MAX);
+        }
+    }
+
+    fn is_done(&mut self, map: &ClusterMap) -> bool {
+        let Some(this) = map.node(self.node).filter(|_| map.has_owners()) else {
+            return false;
+        };
+        // A node that took over the address of a lost one stands in for it: the groups lack a voter until it is replaced.
+        let is_predecessor = |id: NodeId| {
+            let has_address = map
+                .node(id)
+                .is_some_and(|n| n.peer_address == this.peer_address);
+            has_address && id != this.id
+        };
+        let mut is_done = true;
+        for group in map.groups().iter().chain([map.placement()]) {
+            is_done &= !group.replicas.iter().any(|r| is_predecessor(r.node));
+            is_done &= self.has_caught_up(group);
+        }
+        is_done
+    }
+
+    fn has_caught_up(&mut self, group: &Group) -> bool {
+        let Some(voter) = group.replica_on(self.node).filter(|r| r.role.votes()) else {
+            return true;
+        };
+        let Some(replica) = self.host.group(group.id.0, voter.id.0) else {
+            return false;
+        };
+        let contact = self.host.contact(&replica);
+        let Some(commit) = contact.leader_commit.filter(|_| contact.has_leader) else {
+            return false;
+        };
+        let target = *self.targets.entry(voter.id.0).or_insert(commit);
+        replica.hurry(target);
+        replica.progress().applied >= target
+    }
+}

@@ -1,0 +1,179 @@
+//! The health model: a pure function of the cluster map and the nodes' latest reports.
+//!
+//! ```text
+//!   node ── report, every second ──▶ placement leader ─┬─ all reports ─▶ /v1/cluster, safe-to-stop ─▶ CLI, doctor, console
+//!                                                      └─ summary ─────▶ metrics and alerts, four-letter commands
+//! ```
+//!
+//! Reports of different nodes are up to a second apart. The rules therefore accept any sufficient evidence for a quorum, so
+//! that a leadership transfer does not look like an outage.
+
+mod problems;
+mod stop;
+#[cfg(test)]
+mod tests;
+mod view;
+
+use caucus_ring::GroupId;
+
+pub use self::view::{Liveness, View};
+use crate::placement::HealthSummary;
+
+/// The severity of a problem. The status of a cluster is that of its worst problem.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Status {
+    /// The cluster has no problem.
+    Healthy,
+    /// All requests are served, but the cluster needs attention.
+    Degraded,
+    /// Some requests fail.
+    Unavailable,
+}
+
+impl Status {
+    /// Every status.
+    pub const ALL: [Status; 3] = [Status::Healthy, Status::Degraded, Status::Unavailable];
+
+    /// The name in responses and metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Status::Healthy => "healthy",
+            Status::Degraded => "degraded",
+            Status::Unavailable => "unavailable",
+        }
+    }
+
+    /// The status of a cluster with these problems.
+    pub fn of(problems: &[Problem]) -> Status {
+        let all = problems.iter().map(|problem| problem.status);
+        all.max().unwrap_or(Status::Healthy)
+    }
+}
+
+macro_rules! kinds {
+    ($($(#[$doc:meta])* $kind:ident $name:literal,)*) => {
+        /// The cause of a problem.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Kind {
+            $($(#[$doc])* $kind,)*
+        }
+
+        impl Kind {
+            /// Every kind.
+            pub const ALL: &[Kind] = &[$(Kind::$kind,)*];
+
+            /// The name in responses and metrics.
+            pub fn name(self) -> &'static str {
+                match self { $(Kind::$kind => $name,)* }
+            }
+        }
+    };
+}
+
+kinds! {
+    /// A group has no leader that a quorum follows.
+    NoQuorum "no_quorum",
+    /// A node's disk is below its reserve of free space.
+    DiskFull "disk_full",
+    /// A node has found corrupt data in its store.
+    Corruption "corruption",
+    /// A node does not report.
+    NodeSilent "node_silent",
+    /// A node is shutting down.
+    NodeStopping "node_stopping",
+    /// A node reports, but leaders cannot reach its replicas.
+    NodeUnreachable "node_unreachable",
+    /// A node has started, and its replicas have not caught up yet.
+    NodeCatchingUp "node_catching_up",
+    /// A replica does not run.
+    ReplicaStopped "replica_stopped",
+    /// A replica lags far behind its leader.
+    ReplicaBehind "replica_behind",
+    /// The last scheduled backup failed.
+    BackupFailing "backup_failing",
+    /// Nodes run different releases.
+    MixedReleases "mixed_releases",
+}
+
+/// A problem and its remedy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Problem {
+    /// The severity.
+    pub status: Status,
+    /// The cause.
+    pub kind: Kind,
+    /// A description for operators.
+    pub problem: String,
+    /// The remedy.
+    pub advice: String,
+}
+
+/// The requests that a group serves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Access {
+    /// None: the group has no quorum, or its leader cannot be reached.
+    Unavailable,
+    /// Reads only: the leader's disk is full.
+    ReadOnly,
+    /// Reads and writes.
+    ReadWrite,
+}
+
+impl HealthSummary {
+    /// The summary on a node that reaches no placement leader.
+    pub fn without_placement() -> HealthSummary {
+        HealthSummary {
+            kinds: vec![Kind::NoQuorum.name().to_owned()],
+            unavailable: vec![GroupId::PLACEMENT.0],
+            read_only: Vec::new(),
+        }
+    }
+
+    /// The status of the cluster.
+    pub fn status(&self) -> Status {
+        if !self.unavailable.is_empty() || !self.read_only.is_empty() {
+            Status::Unavailable
+        } else if self.kinds.is_empty() {
+            Status::Healthy
+        } else {
+            Status::Degraded
+        }
+    }
+
+    /// Whether the cluster has a problem of this kind.
+    pub fn has(&self, kind: Kind) -> bool {
+        self.kinds.iter().any(|name| name == kind.name())
+    }
+
+    /// The requests that a data group serves. Every write needs the placement group for its revision.
+    pub fn access(&self, group: GroupId) -> Access {
+        let is_unavailable = |group: GroupId| self.unavailable.contains(&group.0);
+        if is_unavailable(group) || is_unavailable(GroupId::PLACEMENT) {
+            Access::Unavailable
+        } else if self.read_only.contains(&group.0) {
+            Access::ReadOnly
+        } else {
+            Access::ReadWrite
+        }
+    }
+}
+
+/// `node 3` or `nodes 1, 2`. Long lists are abbreviated.
+fn listed(noun: &str, numbers: impl IntoIterator<Item = u32>) -> String {
+    const SHOWN_MAX: usize = 10;
+    let numbers: Vec<u32> = numbers.into_iter().collect();
+    let shown: Vec<String> = numbers.iter().take(SHOWN_MAX).map(u32::to_string).collect();
+    let plural = if numbers.len() == 1 { "" } else { "s" };
+    let more = match numbers.len() - shown.len() {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    format!("{noun}{plural} {}{more}", shown.join(", "))
+}
+
+fn group_name(group: GroupId) -> String {
+    match group {
+        GroupId::PLACEMENT => "the placement group".to_owned(),
+        id => format!("group {id}"),
+    }
+}

@@ -1,0 +1,248 @@
+//! The problems of a cluster, each with its remedy.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use caucus_ring::{Group, GroupId, Node};
+
+use super::view::{Liveness, View, voters};
+use super::{Access, Kind, Problem, Status, group_name, listed};
+use crate::placement::{About, HealthSummary};
+
+/// A smaller lag is normal under load, because reports are up to a second apart.
+pub(super) const BEHIND_ENTRIES: u64 = 20_000;
+
+impl View<'_> {
+    /// All problems, the most severe first.
+    pub fn problems(&self) -> Vec<Problem> {
+        if !self.has_reports {
+            return vec![no_quorum(self.map.placement())];
+        }
+        let groups = self.groups();
+        let without_quorum = groups.filter(|group| !self.has_quorum(group));
+        let mut found: Vec<Problem> = without_quorum.map(no_quorum).collect();
+        for node in self.map.nodes() {
+            found.extend(self.silence(node));
+            if let Some(about) = self.about(node.id) {
+                found.extend(self.full_disk(node, about));
+                found.extend(of_report(node, about));
+                found.extend(self.of_replicas(node, about));
+            }
+        }
+        found.extend(self.mixed_releases());
+        found.sort_by_key(|problem| (Reverse(problem.status), problem.kind));
+        found
+    }
+
+    /// The result without texts, for the response to every report.
+    pub fn summary(&self) -> HealthSummary {
+        let problems = self.problems();
+        let kinds: BTreeSet<Kind> = problems.iter().map(|problem| problem.kind).collect();
+        let with = |access| {
+            let groups = self.groups().filter(|group| self.access(group) == access);
+            groups.map(|group| group.id.0).collect()
+        };
+        HealthSummary {
+            kinds: kinds.iter().map(|kind| kind.name().to_owned()).collect(),
+            unavailable: with(Access::Unavailable),
+            read_only: with(Access::ReadOnly),
+        }
+    }
+
+    fn silence(&self, node: &Node) -> Option<Problem> {
+        let (number, address) = (node.id, &node.peer_address);
+        let (problem, advice) = match self.liveness(node.id) {
+            Liveness::Reporting => return None,
+            Liveness::Pending => (
+                format!("node {number} ({address}) has not reported to the new placement leader"),
+                "check again in a few seconds".to_owned(),
+            ),
+            Liveness::Silent => {
+                let seconds = self.seen(node.id)?.silent_ms / 1000;
+                let mut others = self.map.nodes().iter().filter(|other| other.id > node.id);
+                let advice = match others.find(|other| other.peer_address == *address) {
+                    Some(successor) => format!(
+                        "node {0} has its address now: `caucus node replace {number} --with {0}`",
+                        successor.id
+                    ),
+                    None => format!(
+                        "start it, or check its log and its network; if it is lost, add a node and run \
+                         `caucus node remove {number} --dead`"
+                    ),
+                };
+                let problem = format!("node {number} ({address}) has been silent for {seconds} s");
+                (problem, advice)
+            }
+        };
+        Some(degraded(Kind::NodeSilent, problem, advice))
+    }
+
+    fn full_disk(&self, node: &Node, about: &About) -> Option<Problem> {
+        if !about.low_space {
+            return None;
+        }
+        let led = self.led_with(node.id, Access::ReadOnly);
+        let (status, effect) = match led.is_empty() {
+            true => (Status::Degraded, String::new()),
+            false => (
+                Status::Unavailable,
+                format!(": writes to {} fail", listed("group", led)),
+            ),
+        };
+        let (number, free_mib) = (node.id, about.free_bytes >> 20);
+        Some(Problem {
+            status,
+            kind: Kind::DiskFull,
+            problem: format!("the disk of node {number} is full ({free_mib} MiB free){effect}"),
+            advice: "free or add disk space, or discard history with `caucus compact`; the node recovers by itself"
+                .to_owned(),
+        })
+    }
+
+    /// One problem for each cause, however many replicas it affects.
+    fn of_replicas(&self, node: &Node, about: &About) -> Vec<Problem> {
+        let mut stopped: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
+        let (mut unreachable, mut behind, mut lag_max) = (Vec::new(), Vec::new(), 0);
+        for group in self.groups() {
+            let Some(replica) = group.replica_on(node.id) else {
+                continue;
+            };
+            let report = self.replica(group, replica);
+            let cause = match report {
+                Some(report) => Some(&*report.stopped).filter(|cause| !cause.is_empty()),
+                None => (replica.role.votes() && !about.leaving).then_some("not running"),
+            };
+            let leader = self.leader(group);
+            let lag = self.lag(group, replica).unwrap_or(0);
+            if let Some(cause) = cause {
+                stopped.entry(cause).or_default().push(group.id.0);
+            } else if leader.is_some_and(|(_, leader)| leader.silent.contains(&replica.id.0)) {
+                unreachable.push(group.id.0);
+            } else if lag > BEHIND_ENTRIES {
+                behind.push(group.id.0);
+                lag_max = lag_max.max(lag);
+            }
+        }
+        let number = node.id;
+        let stopped = stopped.into_iter().map(|(cause, groups)| {
+            let groups = listed("group", groups);
+            let problem = format!("node {number} has stopped replicas ({groups}): {cause}");
+            let advice = format!(
+                "check the log and the disk of node {number}; replace the node if its data is corrupt or incomplete"
+            );
+            degraded(Kind::ReplicaStopped, problem, advice)
+        });
+        let mut found: Vec<Problem> = stopped.collect();
+        if !unreachable.is_empty() {
+            found.push(self.unreachable(node, unreachable));
+        }
+        if !behind.is_empty() {
+            let groups = listed("group", behind);
+            let problem = format!("node {number} is up to {lag_max} entries behind in {groups}");
+            let advice =
+                format!("if the lag persists, check the disk and the network of node {number}");
+            found.push(degraded(Kind::ReplicaBehind, problem, advice));
+        }
+        found
+    }
+
+    fn unreachable(&self, node: &Node, groups: Vec<u32>) -> Problem {
+        let (number, groups) = (node.id, listed("group", groups));
+        let led = self.led_with(node.id, Access::Unavailable);
+        let (status, effect) = match led.is_empty() {
+            true => (Status::Degraded, String::new()),
+            false => (
+                Status::Unavailable,
+                format!(
+                    ": requests for {}, which it leads, fail",
+                    listed("group", led)
+                ),
+            ),
+        };
+        Problem {
+            status,
+            kind: Kind::NodeUnreachable,
+            problem: format!("node {number} does not respond to the leader of {groups}{effect}"),
+            advice: format!(
+                "check that other nodes can resolve and reach {}; stopping the node ends its leaderships",
+                node.peer_address
+            ),
+        }
+    }
+
+    fn mixed_releases(&self) -> Option<Problem> {
+        let mut releases: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
+        for node in self.map.nodes() {
+            if let Some(about) = self.about(node.id) {
+                releases.entry(&about.release).or_default().push(node.id.0);
+            }
+        }
+        if releases.len() < 2 {
+            return None;
+        }
+        let each = releases.into_iter();
+        let each = each.map(|(release, nodes)| format!("{release} on {}", listed("node", nodes)));
+        let each: Vec<String> = each.collect();
+        let problem = format!("nodes run different releases: {}", each.join("; "));
+        let advice = "finish the rolling restart with the newest release".to_owned();
+        Some(degraded(Kind::MixedReleases, problem, advice))
+    }
+}
+
+/// The problems that a node reports of itself.
+fn of_report(node: &Node, about: &About) -> Vec<Problem> {
+    let number = node.id;
+    let mut found = Vec::new();
+    if !about.corruption.is_empty() {
+        let problem = format!(
+            "the store of node {number} is corrupt: {}",
+            about.corruption
+        );
+        let advice = format!(
+            "a restart does not repair it: add a node with an empty data directory and run \
+             `caucus node replace {number} --with NEW`"
+        );
+        found.push(degraded(Kind::Corruption, problem, advice));
+    }
+    if about.leaving {
+        let problem = format!("node {number} is shutting down");
+        let advice = "start it again before you stop another node".to_owned();
+        found.push(degraded(Kind::NodeStopping, problem, advice));
+    } else if about.catching_up {
+        let problem = format!("node {number} has started, and its replicas have not caught up");
+        let advice = "wait until it is ready before you stop another node".to_owned();
+        found.push(degraded(Kind::NodeCatchingUp, problem, advice));
+    }
+    if !about.backup_failure.is_empty() {
+        let problem = format!("backups fail on node {number}: {}", about.backup_failure);
+        let advice = "check the destination `backup.to`, its credentials and `backup.key_file`";
+        found.push(degraded(Kind::BackupFailing, problem, advice.to_owned()));
+    }
+    found
+}
+
+fn no_quorum(group: &Group) -> Problem {
+    let effect = match group.id {
+        GroupId::PLACEMENT => "all writes fail",
+        _ => "requests for its keys fail",
+    };
+    let name = group_name(group.id);
+    let nodes = listed("node", voters(group).map(|voter| voter.node.0));
+    Problem {
+        status: Status::Unavailable,
+        kind: Kind::NoQuorum,
+        problem: format!("{name} has no leader with a quorum: {effect}"),
+        advice: format!(
+            "start a majority of {nodes} and check the network between them; if their disks are lost, restore a backup"
+        ),
+    }
+}
+
+fn degraded(kind: Kind, problem: String, advice: String) -> Problem {
+    Problem {
+        status: Status::Degraded,
+        kind,
+        problem,
+        advice,
+    }
+}

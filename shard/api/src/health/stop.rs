@@ -1,0 +1,100 @@
+//! Whether a node can stop without an outage.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use caucus_ring::{Group, NodeId, Replica};
+
+use super::listed;
+use super::problems::BEHIND_ENTRIES;
+use super::view::{Liveness, View, quorum, voters};
+
+impl<'a> View<'a> {
+    /// The reasons not to stop a node; none if every group with a replica there keeps a quorum of up-to-date voters.
+    ///
+    /// Only reports that are at most `age_ms_max` old count: a node may have stopped since an older one.
+    pub fn reasons_not_to_stop(&self, node: NodeId, age_ms_max: u64) -> Vec<String> {
+        if !self.has_reports {
+            return vec!["the placement group has no leader with a quorum".to_owned()];
+        }
+        let mut groups_by_cause: BTreeMap<String, Vec<u32>> = BTreeMap::new();
+        for group in self.groups().filter(|g| g.replica_on(node).is_some()) {
+            let current: BTreeSet<u64> = voters(group).map(|voter| voter.id.0).collect();
+            // A membership change needs a quorum of both the old and the new voters.
+            let change = self.map.under_way().replicas.get(&group.id);
+            let next = change.map(|change| change.voters(group));
+            let mut configurations = std::iter::once(current).chain(next);
+            if let Some(cause) = configurations.find_map(|v| self.loss(group, &v, node, age_ms_max))
+            {
+                groups_by_cause.entry(cause).or_default().push(group.id.0);
+            }
+        }
+        let reasons = groups_by_cause.into_iter();
+        reasons
+            .map(|(cause, groups)| format!("{} would {cause}", listed("group", groups)))
+            .collect()
+    }
+
+    /// The consequence for a group with these voters if `node` stops; `None` if it keeps serving.
+    fn loss(
+        &self,
+        group: &'a Group,
+        voters: &BTreeSet<u64>,
+        node: NodeId,
+        age_ms_max: u64,
+    ) -> Option<String> {
+        let is_other = |replica: &&Replica| voters.contains(&replica.id.0) && replica.node != node;
+        let (mut remaining, mut faults) = (Vec::new(), Vec::new());
+        for replica in group.replicas.iter().filter(is_other) {
+            match self.fault(group, replica, age_ms_max) {
+                Some(fault) => faults.push(format!("node {} {fault}", replica.node)),
+                None => remaining.push(replica),
+            }
+        }
+        if remaining.len() >= quorum(voters.len()) {
+            return None;
+        }
+        if faults.is_empty() {
+            faults.push(format!(
+                "only {} of {} voters would remain",
+                remaining.len(),
+                voters.len()
+            ));
+        }
+        Some(format!("have no quorum: {}", faults.join(", ")))
+    }
+
+    /// The reason that a quorum cannot rely on a replica.
+    fn fault(&self, group: &'a Group, replica: &Replica, age_ms_max: u64) -> Option<&'static str> {
+        let seen = self.seen(replica.node);
+        let is_recent = seen.is_some_and(|seen| seen.silent_ms <= age_ms_max);
+        if self.liveness(replica.node) != Liveness::Reporting || !is_recent {
+            return Some("is silent");
+        }
+        let Some(about) = self.about(replica.node) else {
+            return Some("does not report its replicas");
+        };
+        let report = self.replica(group, replica);
+        let is_in_sync = match (self.leader(group), report.and_then(|r| r.contact.as_ref())) {
+            (Some((_, leader)), _) => !leader.out_of_sync.contains(&replica.id.0),
+            // A leader of an earlier release does not report on its followers.
+            (None, contact) => {
+                let lag = self.lag(group, replica);
+                contact.is_none_or(|c| c.has_leader) && lag.is_some_and(|lag| lag <= BEHIND_ENTRIES)
+            }
+        };
+        let faults = [
+            (about.leaving, "is shutting down"),
+            (!about.corruption.is_empty(), "has a corrupt store"),
+            (about.low_space, "has a full disk"),
+            (
+                report.is_none_or(|r| !r.stopped.is_empty()),
+                "has a stopped replica",
+            ),
+            (about.catching_up, "is catching up"),
+            (!is_in_sync, "is not in sync with the leader"),
+        ];
+        faults
+            .into_iter()
+            .find_map(|(has, fault)| has.then_some(fault))
+    }
+}

@@ -1,0 +1,323 @@
+//! The model on reports that differ from a healthy cluster's in one respect.
+
+use caucus_ring::{
+    ClusterId, ClusterMap, Epoch, Group, GroupId, GroupState, MapContent, Node, NodeId, Replica,
+    ReplicaId, ReplicaRole, Roles, Rules,
+};
+
+use super::{Access, Kind, Problem, Status, View};
+use crate::placement::{About, Contact, HealthSummary, NodeSeen, ReplicaAbout};
+
+const GROUP: GroupId = GroupId(1);
+
+fn replica_id(group: GroupId, node: u32) -> u64 {
+    u64::from(10 * group.0 + node)
+}
+
+/// Every node has a replica of the placement group and of one data group.
+fn map(nodes: u32) -> ClusterMap {
+    let node = |number| Node {
+        id: NodeId(number),
+        peer_address: format!("node-{number}"),
+        client_address: String::new(),
+        zone: String::new(),
+        roles: Roles::ALL,
+    };
+    let group = |id| {
+        let replica = |node| Replica {
+            id: ReplicaId(replica_id(id, node)),
+            node: NodeId(node),
+            role: ReplicaRole::Voter,
+        };
+        Group {
+            id,
+            state: GroupState::Active,
+            replicas: (1..=nodes).map(replica).collect(),
+        }
+    };
+    let content = MapContent {
+        epoch: Epoch(1),
+        cluster_id: ClusterId([1; 16]),
+        vnodes: 8,
+        rules: Rules::default(),
+        nodes: (1..=nodes).map(node).collect(),
+        groups: vec![group(GROUP)],
+        placement: group(GroupId::PLACEMENT),
+        owners: vec![GROUP; 8],
+        under_way: Default::default(),
+    };
+    ClusterMap::new(content).expect("a valid map")
+}
+
+struct Reports(Vec<NodeSeen>);
+
+impl Reports {
+    /// Node 1 leads both groups.
+    fn healthy(nodes: u32) -> Reports {
+        let replica = |group: GroupId, node| ReplicaAbout {
+            group: group.0,
+            replica: replica_id(group, node),
+            last: 100_000,
+            applied: 100_000,
+            stopped: String::new(),
+            contact: Some(Contact {
+                term: 1,
+                leads: node == 1,
+                has_leader: true,
+                ..Contact::default()
+            }),
+        };
+        let seen = |node| NodeSeen {
+            node,
+            silent_ms: 300,
+            unheard: false,
+            about: Some(About {
+                release: "1.0.0".to_owned(),
+                replicas: vec![replica(GroupId::PLACEMENT, node), replica(GROUP, node)],
+                ..About::default()
+            }),
+        };
+        Reports((1..=nodes).map(seen).collect())
+    }
+
+    fn node(&mut self, node: usize) -> &mut NodeSeen {
+        &mut self.0[node - 1]
+    }
+
+    fn about(&mut self, node: usize) -> &mut About {
+        self.node(node).about.as_mut().expect("a report")
+    }
+
+    /// A node's replica of the data group.
+    fn replica(&mut self, node: usize) -> &mut ReplicaAbout {
+        &mut self.about(node).replicas[1]
+    }
+
+    fn contact(&mut self, node: usize) -> &mut Contact {
+        self.replica(node).contact.as_mut().expect("a contact")
+    }
+
+    /// The problems; the summary must agree with them.
+    fn problems(&self) -> Vec<Problem> {
+        let map = map(self.0.len() as u32);
+        let view = View::new(&map, Some(&self.0));
+        let (problems, summary) = (view.problems(), view.summary());
+        assert_eq!(summary.status(), Status::of(&problems), "{problems:?}");
+        assert!(problems.iter().all(|problem| summary.has(problem.kind)));
+        problems
+    }
+
+    fn reasons_not_to_stop(&self, node: u32) -> String {
+        let map = map(self.0.len() as u32);
+        let view = View::new(&map, Some(&self.0));
+        view.reasons_not_to_stop(NodeId(node), 500).join("; ")
+    }
+}
+
+type Change = fn(&mut Reports);
+
+/// Faults of node 3: the change, the kind and text of the problem, and the reason not to stop another node.
+const FAULTS: [(Change, Kind, &str, &str); 10] = [
+    (
+        |r| r.node(3).silent_ms = 2000,
+        Kind::NodeSilent,
+        "silent for 2 s",
+        "is silent",
+    ),
+    (
+        |r| r.node(3).unheard = true,
+        Kind::NodeSilent,
+        "has not reported",
+        "is silent",
+    ),
+    (
+        |r| r.about(3).leaving = true,
+        Kind::NodeStopping,
+        "shutting down",
+        "is shutting down",
+    ),
+    (
+        |r| r.about(3).catching_up = true,
+        Kind::NodeCatchingUp,
+        "not caught up",
+        "is catching up",
+    ),
+    (
+        |r| r.about(3).low_space = true,
+        Kind::DiskFull,
+        "is full",
+        "has a full disk",
+    ),
+    (
+        |r| r.about(3).corruption = "7.sst".to_owned(),
+        Kind::Corruption,
+        "7.sst",
+        "has a corrupt store",
+    ),
+    (
+        |r| r.replica(3).stopped = "bad block".to_owned(),
+        Kind::ReplicaStopped,
+        "bad block",
+        "has a stopped replica",
+    ),
+    (
+        |r| r.about(3).replicas.truncate(1),
+        Kind::ReplicaStopped,
+        "not running",
+        "has a stopped replica",
+    ),
+    (
+        |r| (r.contact(1).silent, r.contact(1).out_of_sync) = (vec![13], vec![13]),
+        Kind::NodeUnreachable,
+        "does not respond to the leader of group 1",
+        "is not in sync",
+    ),
+    (
+        |r| (r.replica(3).last, r.contact(1).out_of_sync) = (0, vec![13]),
+        Kind::ReplicaBehind,
+        "100000 entries behind",
+        "is not in sync",
+    ),
+];
+
+#[test]
+fn a_faulty_voter_degrades_the_cluster_and_no_other_node_may_stop() {
+    assert_eq!(Reports::healthy(3).problems(), []);
+    assert_eq!(Reports::healthy(3).reasons_not_to_stop(1), "");
+    for (change, kind, text, reason) in FAULTS {
+        let mut reports = Reports::healthy(3);
+        change(&mut reports);
+        let [problem] = &reports.problems()[..] else {
+            panic!("{text}: {:?}", reports.problems());
+        };
+        assert_eq!((problem.status, problem.kind), (Status::Degraded, kind));
+        assert!(problem.problem.contains(text), "{problem:?}");
+        assert!(problem.problem.contains("node 3"), "{problem:?}");
+        let reasons = reports.reasons_not_to_stop(2);
+        assert!(reasons.contains(&format!("node 3 {reason}")), "{reasons}");
+        assert_eq!(reports.reasons_not_to_stop(3), "", "{text}");
+
+        let mut five = Reports::healthy(5);
+        change(&mut five);
+        assert_eq!(five.reasons_not_to_stop(2), "", "{text}");
+    }
+}
+
+#[test]
+fn a_group_needs_a_reachable_leader_with_a_quorum_and_space() {
+    let cases: [(&str, Change, Access); 8] = [
+        (
+            "the placement leader cannot reach the leader",
+            |r| {
+                (r.contact(1).leads, r.contact(2).leads) = (false, true);
+                r.about(1).replicas[0]
+                    .contact
+                    .as_mut()
+                    .expect("a contact")
+                    .silent = vec![2];
+                r.about(2).replicas[0].contact = Some(Contact::default());
+            },
+            Access::Unavailable,
+        ),
+        (
+            "the leader has lost its quorum",
+            |r| r.contact(1).has_leader = false,
+            Access::Unavailable,
+        ),
+        (
+            "the leader's disk is full",
+            |r| r.about(1).low_space = true,
+            Access::ReadOnly,
+        ),
+        (
+            "the new leader has not reported",
+            |r| r.contact(1).leads = false,
+            Access::ReadWrite,
+        ),
+        (
+            "the old leader is silent",
+            |r| r.node(1).silent_ms = 9000,
+            Access::ReadWrite,
+        ),
+        (
+            "one follower remains",
+            |r| (r.node(1).silent_ms, r.node(2).silent_ms) = (2000, 2000),
+            Access::Unavailable,
+        ),
+        (
+            "the placement leader is new",
+            |r| (r.node(1).unheard, r.node(2).unheard) = (true, true),
+            Access::ReadWrite,
+        ),
+        (
+            "no replica hears a leader",
+            |r| (1..=3).for_each(|node| *r.contact(node) = Contact::default()),
+            Access::Unavailable,
+        ),
+    ];
+    let map = map(3);
+    for (case, change, access) in cases {
+        let mut reports = Reports::healthy(3);
+        change(&mut reports);
+        let summary = View::new(&map, Some(&reports.0)).summary();
+        assert_eq!(summary.access(GROUP), access, "{case}");
+        let is_unavailable = Status::of(&reports.problems()) == Status::Unavailable;
+        assert_eq!(is_unavailable, access != Access::ReadWrite, "{case}");
+    }
+}
+
+#[test]
+fn the_cluster_is_unavailable_without_a_placement_leader() {
+    let map = map(3);
+    let view = View::new(&map, None);
+    let problems = view.problems();
+    assert_eq!(Status::of(&problems), Status::Unavailable);
+    assert!(problems[0].advice.contains("1, 2, 3"), "{problems:?}");
+    assert_eq!(view.reasons_not_to_stop(NodeId(1), 500).len(), 1);
+    let summary = HealthSummary::without_placement();
+    assert_eq!(summary.status(), Status::Unavailable);
+    assert_eq!(summary.access(GROUP), Access::Unavailable);
+}
+
+#[test]
+fn failing_backups_and_mixed_releases_do_not_block_a_restart() {
+    let mut reports = Reports::healthy(3);
+    reports.about(1).backup_failure = "access denied".to_owned();
+    reports.about(1).release = "1.1.0".to_owned();
+    let problems = reports.problems();
+    let texts: Vec<&str> = problems.iter().map(|found| &*found.problem).collect();
+    let expected = [
+        "backups fail on node 1: access denied",
+        "nodes run different releases: 1.0.0 on nodes 2, 3; 1.1.0 on node 1",
+    ];
+    assert_eq!(texts, expected);
+    assert_eq!(reports.reasons_not_to_stop(2), "");
+}
+
+#[test]
+fn a_stop_needs_recent_reports_and_a_spare_voter() {
+    let mut reports = Reports::healthy(3);
+    reports.node(3).silent_ms = 501;
+    assert_eq!(reports.problems(), []);
+    let expected = "groups 0, 1 would have no quorum: node 3 is silent";
+    assert_eq!(reports.reasons_not_to_stop(2), expected);
+    let reasons = Reports::healthy(1).reasons_not_to_stop(1);
+    assert!(reasons.contains("only 0 of 1 voters"), "{reasons}");
+}
+
+#[test]
+fn reports_of_earlier_releases_are_judged_by_liveness() {
+    let mut reports = Reports::healthy(3);
+    for node in 1..=3 {
+        let replicas = &mut reports.about(node).replicas;
+        replicas
+            .iter_mut()
+            .for_each(|replica| replica.contact = None);
+    }
+    assert_eq!(reports.problems(), []);
+    assert_eq!(reports.reasons_not_to_stop(2), "");
+    reports.0.iter_mut().for_each(|seen| seen.about = None);
+    assert_eq!(reports.problems(), []);
+    (reports.node(1).silent_ms, reports.node(2).silent_ms) = (5000, 5000);
+    assert_eq!(Status::of(&reports.problems()), Status::Unavailable);
+}

@@ -1,0 +1,14 @@
+//! Health reports and readiness agree with what the cluster does, and the documented rolling restart is safe.
+
+mod probes;
+mod rolling_restart;
+mod states;
+mod surfaces;
+
+use std::path::{Path, PathBuf};
+
+/// A path from the top of the repository.
+fn repository(path: &str) -> PathBuf {
+    let top = Path::new(env!("CARGO_MANIFEST_DIR")).parent();
+    top.expect("the crate is in the repository").join(path)
+}

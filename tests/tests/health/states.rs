@@ -1,0 +1,282 @@
+//! One cluster goes through every failure state. In each, all health surfaces agree with the outcome of real writes.
+
+use std::fs;
+use std::process::Command;
+use std::time::Duration;
+
+use caucus_tests::process::run_at;
+use caucus_tests::say_skipped;
+use caucus_tests::servers::{Clock, Servers};
+use caucus_tests::wait::{LIMIT, Stopwatch, pause};
+use rustix::process::Signal;
+
+use crate::surfaces::{Expected, Surfaces};
+
+/// Surfaces are read through this node, which no fault stops.
+const OBSERVER: u32 = 1;
+/// Generous for a loaded machine, and below the 30 s after which the balancer suspects a node.
+const DETECTION_LIMIT: Duration = Duration::from_secs(20);
+
+const RESERVE_BYTES: u64 = 32 << 20;
+
+const DEGRADED: &str = "CaucusClusterDegraded";
+const UNAVAILABLE: &str = "CaucusClusterUnavailable";
+
+struct State {
+    name: &'static str,
+    enter: fn(&mut Servers),
+    expected: Expected,
+    /// `None`: the fault stays until the end of the test.
+    leave: Option<fn(&mut Servers)>,
+}
+
+const HEALTHY: Expected = Expected {
+    status: "healthy",
+    problem: None,
+    isro: "rw",
+    alerts: &[],
+};
+
+const fn degraded(
+    kind: &'static str,
+    words: &'static [&'static str],
+    alerts: &'static [&'static str],
+) -> Expected {
+    Expected {
+        status: "degraded",
+        problem: Some((kind, words)),
+        isro: "rw",
+        alerts,
+    }
+}
+
+const SILENT: Expected = degraded("node_silent", &["node 3", "start it"], &[DEGRADED]);
+
+const NODE_FAULTS: [State; 5] = [
+    State {
+        name: "a stopped node",
+        enter: |servers| servers.stop(3),
+        expected: SILENT,
+        leave: Some(|servers| servers.revive(3, Clock::Right)),
+    },
+    State {
+        name: "a frozen node",
+        enter: |servers| servers.signal(3, Signal::STOP),
+        expected: SILENT,
+        leave: Some(|servers| servers.signal(3, Signal::CONT)),
+    },
+    State {
+        name: "a node that reports but cannot be reached",
+        enter: |servers| {
+            lead_all(servers, OBSERVER);
+            servers.wires().refuse(3);
+        },
+        expected: degraded(
+            "node_unreachable",
+            &["node 3", "resolve and reach"],
+            &[DEGRADED],
+        ),
+        leave: Some(|servers| servers.wires().mend()),
+    },
+    State {
+        name: "a leader that cannot be reached",
+        enter: |servers| {
+            lead_all(servers, 3);
+            lead(servers, 0, OBSERVER);
+            servers.wires().refuse(3);
+        },
+        expected: Expected {
+            status: "unavailable",
+            problem: Some(("node_unreachable", &["node 3", "requests for group"])),
+            isro: "null",
+            alerts: &[UNAVAILABLE],
+        },
+        leave: Some(|servers| servers.wires().mend()),
+    },
+    State {
+        name: "only the placement leader survives",
+        enter: |servers| {
+            lead_all(servers, OBSERVER);
+            [2, 3].into_iter().for_each(|node| servers.kill(node));
+        },
+        expected: Expected {
+            status: "unavailable",
+            problem: Some(("no_quorum", &["placement group", "start a majority"])),
+            isro: "null",
+            alerts: &[UNAVAILABLE],
+        },
+        leave: Some(|servers| {
+            [2, 3]
+                .into_iter()
+                .for_each(|n| servers.revive(n, Clock::Right))
+        }),
+    },
+];
+
+const STORAGE_FAULTS: [State; 4] = [
+    State {
+        name: "one full disk",
+        enter: |servers| fill_reserve(servers, 3),
+        expected: degraded(
+            "disk_full",
+            &["node 3", "caucus compact"],
+            &[DEGRADED, "CaucusDiskFull"],
+        ),
+        leave: Some(|servers| servers.relieve(3)),
+    },
+    State {
+        name: "all disks full",
+        enter: |servers| servers.nodes().for_each(|node| fill_reserve(servers, node)),
+        expected: Expected {
+            status: "unavailable",
+            problem: Some(("disk_full", &["writes to group", "caucus compact"])),
+            isro: "ro",
+            alerts: &[UNAVAILABLE, "CaucusDiskFull"],
+        },
+        leave: Some(|servers| servers.nodes().for_each(|node| servers.relieve(node))),
+    },
+    State {
+        name: "failing backups",
+        enter: break_backups,
+        expected: degraded(
+            "backup_failing",
+            &["backups fail", "backup.to"],
+            &[DEGRADED, "CaucusBackupFails"],
+        ),
+        leave: None,
+    },
+    State {
+        name: "a corrupt table",
+        enter: corrupt_table,
+        expected: degraded(
+            "corruption",
+            &["node 3", ".sst", "caucus node replace 3"],
+            &[DEGRADED, "CaucusBackupFails", "CaucusStoreCorrupt"],
+        ),
+        leave: None,
+    },
+];
+
+/// Transfers the leadership of every group, the placement group included.
+fn lead_all(servers: &Servers, node: u32) {
+    let groups = servers.client(OBSERVER).get("/v1/groups").json();
+    (0..=groups.as_array().expect("groups").len()).for_each(|group| lead(servers, group, node));
+}
+
+fn lead(servers: &Servers, group: usize, node: u32) {
+    let command = format!("group transfer-leader {group} --to {node}");
+    await_ok("the transfer", LIMIT, || {
+        let transfer = run_at(&servers.endpoints(), &command);
+        (transfer.code == Some(0))
+            .then_some(())
+            .ok_or(transfer.stderr)
+    });
+}
+
+/// Leaves half of the reserve free, as a disk that fills gradually does.
+fn fill_reserve(servers: &Servers, node: u32) {
+    let disk = rustix::fs::statvfs(servers.disk(node)).expect("the disk is mounted");
+    let ballast = disk.f_bavail * disk.f_frsize - RESERVE_BYTES / 2;
+    fs::write(
+        servers.disk(node).join("ballast"),
+        vec![1; ballast as usize],
+    )
+    .expect("it fits");
+}
+
+/// Restarts the cluster with a destination below a regular file.
+fn break_backups(servers: &mut Servers) {
+    servers.kill_all();
+    for node in servers.nodes() {
+        let config = servers.dir().join(format!("node-{node}.toml"));
+        let text = fs::read_to_string(&config).expect("a configuration");
+        let destination = config.join("backups");
+        fs::write(&config, format!("{text}[backup]\nto = {destination:?}\n")).expect("a file");
+        servers.spawn(node, Clock::Right);
+    }
+    servers.nodes().for_each(|node| servers.await_ready(node));
+}
+
+/// Changes 16 bytes in the first data block of the largest table of node 3.
+fn corrupt_table(servers: &mut Servers) {
+    let mut client = servers.client(3);
+    for number in 0..200 {
+        let value = serde_json::json!(format!("{:x}", number * 2_654_435_761_u64).repeat(200));
+        caucus_tests::kv::put(&mut client, &format!("/filler/a/{number}"), &value);
+    }
+    servers.stop(3);
+    let files = fs::read_dir(servers.disk(3).join("data/store")).expect("a store");
+    let files = files.map(|file| file.expect("an entry").path());
+    let tables = files.filter(|path| path.extension().is_some_and(|kind| kind == "sst"));
+    let table = tables.max_by_key(|path| path.metadata().expect("a file").len());
+    let table = table.expect("a table");
+    let mut bytes = fs::read(&table).expect("the table can be read");
+    let middle = bytes.len() / 3;
+    bytes[middle..middle + 16]
+        .iter_mut()
+        .for_each(|byte| *byte ^= 0xff);
+    fs::write(&table, bytes).expect("the table can be written");
+    servers.spawn(3, Clock::Right);
+}
+
+/// Like `wait_until`, but the panic shows the last difference.
+fn await_ok(what: &str, limit: Duration, mut check: impl FnMut() -> Result<(), String>) {
+    let begun = Stopwatch::start();
+    while let Err(difference) = check() {
+        assert!(begun.elapsed() < limit, "{what}: {difference}");
+        pause();
+    }
+}
+
+fn go_through(states: &[State], needs_disks: bool) {
+    if Command::new("promtool").arg("--version").output().is_err() {
+        return say_skipped("there is no promtool");
+    }
+    let settings = format!("[storage]\nfree_space_reserve_bytes = {RESERVE_BYTES}");
+    let mut servers = Servers::start(3, &settings);
+    if needs_disks && !servers.have_disks() {
+        return say_skipped("this machine mounts no file systems");
+    }
+    let node = OBSERVER;
+    await_ok("healthy", LIMIT, || {
+        Surfaces {
+            servers: &servers,
+            node,
+        }
+        .check(&HEALTHY)
+    });
+    for state in states {
+        (state.enter)(&mut servers);
+        let surfaces = Surfaces {
+            servers: &servers,
+            node,
+        };
+        let entered = Stopwatch::start();
+        await_ok(state.name, DETECTION_LIMIT, || {
+            surfaces.api(&state.expected)
+        });
+        eprintln!("{}: reported after {:?}", state.name, entered.elapsed());
+        await_ok(state.name, LIMIT, || surfaces.check(&state.expected));
+        if let Some(leave) = state.leave {
+            leave(&mut servers);
+            let recovery = format!("recovery from {}", state.name);
+            await_ok(&recovery, LIMIT, || {
+                Surfaces {
+                    servers: &servers,
+                    node,
+                }
+                .api(&HEALTHY)
+            });
+        }
+    }
+}
+
+#[test]
+fn all_surfaces_agree_with_writes_when_nodes_fail() {
+    go_through(&NODE_FAULTS, false);
+}
+
+#[test]
+fn all_surfaces_agree_with_writes_when_storage_fails() {
+    go_through(&STORAGE_FAULTS, true);
+}

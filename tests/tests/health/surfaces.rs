@@ -1,0 +1,193 @@
+//! Every place that reports health, read through one node.
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::process::Command;
+
+use caucus_tests::kv;
+use caucus_tests::metrics::Scrape;
+use caucus_tests::process::{finish, run_at};
+use caucus_tests::servers::Servers;
+use serde_json::{Value, json};
+
+use crate::repository;
+
+/// Enough directories to reach every group.
+const DIRECTORIES: usize = 24;
+
+/// The reports that a state of the cluster must produce.
+pub(crate) struct Expected {
+    pub(crate) status: &'static str,
+    /// The kind of a problem that must be listed, and words of its description or remedy.
+    pub(crate) problem: Option<(&'static str, &'static [&'static str])>,
+    /// The response to ZooKeeper's `isro`.
+    pub(crate) isro: &'static str,
+    /// The health alerts that fire if the state lasts.
+    pub(crate) alerts: &'static [&'static str],
+}
+
+/// One node's view.
+pub(crate) struct Surfaces<'a> {
+    pub(crate) servers: &'a Servers,
+    pub(crate) node: u32,
+}
+
+type Check = Result<(), String>;
+
+fn check(holds: bool, found: impl FnOnce() -> String) -> Check {
+    holds.then_some(()).ok_or_else(found)
+}
+
+impl Surfaces<'_> {
+    /// Fails with the first surface that differs.
+    pub(crate) fn check(&self, expected: &Expected) -> Check {
+        self.api(expected)?;
+        self.cluster_status(expected)?;
+        let scrape = Scrape::of(&mut self.servers.client(self.node));
+        metrics(&scrape, expected)?;
+        self.alerts(&scrape, expected)?;
+        self.four_letter_commands(expected)?;
+        self.writes(expected)?;
+        self.doctor(expected)
+    }
+
+    fn endpoint(&self) -> String {
+        format!("http://{}", self.servers.address(self.node))
+    }
+
+    /// The console displays this response.
+    pub(crate) fn api(&self, expected: &Expected) -> Check {
+        let cluster = self.servers.client(self.node).get("/v1/cluster").json();
+        let problems = cluster["problems"].as_array().into_iter().flatten();
+        let is_named = expected.problem.is_none_or(|(kind, words)| {
+            let mut of_kind = problems.filter(|problem| problem["kind"] == kind);
+            of_kind.any(|problem| words.iter().all(|word| problem.to_string().contains(word)))
+        });
+        check(cluster["status"] == expected.status && is_named, || {
+            format!("/v1/cluster: {} {}", cluster["status"], cluster["problems"])
+        })
+    }
+
+    fn cluster_status(&self, expected: &Expected) -> Check {
+        let status = run_at(&self.endpoint(), "cluster status");
+        let code = i32::from(expected.status != "healthy");
+        let holds = status.stdout.starts_with(expected.status)
+            && status.code == Some(code)
+            && names_problem(&status.stdout, expected);
+        check(holds, || format!("cluster status: {status:?}"))
+    }
+
+    fn doctor(&self, expected: &Expected) -> Check {
+        let doctor = run_at(&self.endpoint(), "doctor --watch 1 --timeout 2 -o json");
+        let report: Value = serde_json::from_str(&doctor.stdout).expect("JSON");
+        let findings = report["findings"].as_array().into_iter().flatten();
+        let findings: Vec<&Value> = findings.filter(|f| f["what"] == "cluster").collect();
+        let severity = match expected.status {
+            "healthy" => "ok",
+            "degraded" => "warning",
+            _ => "critical",
+        };
+        let holds = findings[0]["severity"] == severity
+            && names_problem(&json!(findings).to_string(), expected);
+        check(holds, || format!("doctor: {findings:?}"))
+    }
+
+    /// Evaluates the shipped rules on the node's current samples, held constant for half an hour.
+    fn alerts(&self, scrape: &Scrape, expected: &Expected) -> Check {
+        let samples = scrape.samples.iter();
+        let samples = samples.filter(|sample| sample.name.starts_with("caucus_cluster_"));
+        let series = samples.map(|sample| {
+            let labels = sample.labels.iter();
+            let labels = labels.map(|(name, value)| format!(",{name}=\"{value}\""));
+            let series = format!(
+                "{}{{job=\"caucus\"{}}}",
+                sample.name,
+                labels.collect::<String>()
+            );
+            json!({ "series": series, "values": format!("{}x30", sample.value) })
+        });
+        let firing = expected.alerts.iter();
+        let firing =
+            firing.map(|name| json!({ "labels": format!("{{alertname=\"{name}\"}}"), "value": 1 }));
+        // JSON is YAML.
+        let test = json!({
+            "rule_files": [repository("deploy/prometheus/alerts.yml")],
+            "tests": [{
+                "interval": "1m",
+                "input_series": series.collect::<Vec<_>>(),
+                "promql_expr_test": [{
+                    "expr": "count by (alertname) (ALERTS{alertstate=\"firing\"})",
+                    "eval_time": "30m",
+                    "exp_samples": firing.collect::<Vec<_>>(),
+                }],
+            }],
+        });
+        let file = self.servers.dir().join("alerts-test.yml");
+        std::fs::write(&file, test.to_string()).expect("the file can be written");
+        let tested = finish(Command::new("promtool").args(["test", "rules"]).arg(file));
+        check(tested.code == Some(0), || format!("alerts: {tested:?}"))
+    }
+
+    fn four_letter_commands(&self, expected: &Expected) -> Check {
+        let isro = self.command("isro");
+        check(isro == expected.isro, || format!("isro: {isro}"))?;
+        for (command, field) in [("srvr", "Mode: "), ("mntr", "zk_server_state")] {
+            let response = self.command(command);
+            let holds = match expected.isro {
+                "null" => response == "This ZooKeeper instance is not currently serving requests\n",
+                _ => response.contains(field),
+            };
+            check(holds, || format!("{command}: {response}"))?;
+        }
+        Ok(())
+    }
+
+    fn command(&self, command: &str) -> String {
+        let mut address: SocketAddr = self.servers.address(self.node).parse().expect("an address");
+        address.set_port(address.port() + 2);
+        let mut stream = TcpStream::connect(address).expect("the node listens");
+        stream
+            .write_all(command.as_bytes())
+            .expect("the node reads");
+        let mut response = String::new();
+        stream
+            .read_to_string(&mut response)
+            .expect("the node responds");
+        response
+    }
+
+    /// Writes fail exactly if the status is `unavailable`.
+    fn writes(&self, expected: &Expected) -> Check {
+        let mut client = self.servers.client(self.node);
+        let failure = (0..DIRECTORIES).find_map(|directory| {
+            let path = kv::path(&format!("/health/{directory}/key")) + "?timeout=2";
+            let response = client.try_send("PUT", &path, &json!(directory));
+            let response = response.expect("the node responds");
+            (response.status >= 300).then(|| response.text())
+        });
+        let holds = failure.is_some() == (expected.status == "unavailable");
+        check(holds, || format!("writes: failure {failure:?}"))
+    }
+}
+
+fn names_problem(text: &str, expected: &Expected) -> bool {
+    let words = expected.problem.map_or(&[][..], |(_, words)| words);
+    words.iter().all(|word| text.contains(word))
+}
+
+fn metrics(scrape: &Scrape, expected: &Expected) -> Check {
+    let status = scrape.sum("caucus_cluster_status", &[("status", expected.status)]);
+    let has_kind = |(kind, _)| scrape.sum("caucus_cluster_problems", &[("kind", kind)]) == 1.0;
+    let has_leader = scrape.sum("etcd_server_has_leader", &[]) == 1.0;
+    let holds = status == 1.0
+        && scrape.sum("caucus_cluster_status", &[]) == 1.0
+        && expected.problem.is_none_or(has_kind)
+        && has_leader == expected.problem.is_none_or(|(kind, _)| kind != "no_quorum");
+    check(holds, || {
+        let raised = scrape.samples.iter().filter(|sample| sample.value > 0.0);
+        let raised: Vec<_> = raised
+            .filter(|s| s.name.starts_with("caucus_cluster_"))
+            .collect();
+        format!("metrics: has_leader {has_leader}, {raised:?}")
+    })
+}
