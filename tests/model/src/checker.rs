@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 
 /// A finite system: a state, and what can happen in it.
 pub(crate) trait Model: Sync {
-    /// Without fields of type `usize`: fingerprints leave them out.
     type State: Copy + Hash + Send + Sync;
     type Action: Debug;
     fn init(&self) -> Self::State;
@@ -103,11 +102,20 @@ impl Hasher for Fingerprint {
         }
     }
 
-    /// Lengths of arrays: always the same in one type.
-    fn write_usize(&mut self, _: usize) {}
-    /// The variant of an enum.
-    fn write_isize(&mut self, variant: isize) {
-        self.write_u8(variant as u8);
+    /// Fields, and the lengths of arrays. Most values are small, so they are written as varints.
+    #[inline]
+    fn write_usize(&mut self, mut value: usize) {
+        while value >= 0x80 {
+            self.write_u8(value as u8 | 0x80);
+            value >>= 7;
+        }
+        self.write_u8(value as u8);
+    }
+
+    /// Fields, and the discriminants of enums.
+    #[inline]
+    fn write_isize(&mut self, value: isize) {
+        self.write_usize(value.cast_unsigned());
     }
 }
 
@@ -118,7 +126,8 @@ fn fingerprint<S: Hash>(state: &S) -> u64 {
         bits: 0,
     };
     state.hash(&mut hasher);
-    hasher.mix(hasher.word);
+    // The leading 1 separates last words that differ only in their number of leading zero bytes.
+    hasher.mix(1 << hasher.bits | hasher.word);
     hasher.mix(0x5851_F42D_4C95_7F2D);
     // 0 is the parent of the first state.
     hasher.finish().max(1)
@@ -297,5 +306,64 @@ impl<M: Model> Search<'_, M> {
         }
         steps.push(self.model.show(&state));
         steps
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+
+    /// Counts to `LAST`, which is a violation.
+    struct Counter;
+
+    const LAST: usize = 300;
+
+    impl Model for Counter {
+        type State = usize;
+        type Action = ();
+
+        fn init(&self) -> usize {
+            0
+        }
+
+        fn next(&self, state: &usize, out: &mut Vec<((), usize)>) {
+            out.push(((), state + 1));
+        }
+
+        fn violation(&self, state: &usize) -> Option<&'static str> {
+            (*state == LAST).then_some("the last state is reachable")
+        }
+
+        fn terminal(&self, _: &usize) -> Option<&'static str> {
+            None
+        }
+    }
+
+    fn assert_distinct<S: Hash + Debug>(states: impl IntoIterator<Item = S>) {
+        let mut seen = HashSet::new();
+        for state in states {
+            assert!(seen.insert(fingerprint(&state)), "{state:?} collides");
+        }
+    }
+
+    #[test]
+    fn a_violation_behind_a_usize_field_is_found() {
+        let bounds = Bounds {
+            states: 1000,
+            time: Duration::MAX,
+            threads: 1,
+        };
+        let outcome = check(&Counter, bounds);
+        assert_eq!((outcome.violations.len(), outcome.depth + 1), (1, LAST));
+    }
+
+    #[test]
+    fn distinct_states_have_distinct_fingerprints() {
+        let sizes = [0, 1, 127, 128, 256, 1 << 14, 1 << 31, usize::MAX];
+        assert_distinct(sizes.iter().flat_map(|a| sizes.map(|b| (*a, b))));
+        assert_distinct([0, 1, 256, -1, -256, isize::MIN]);
+        assert_distinct([(0_u8, Some(0_u8)), (1, None)]);
     }
 }
