@@ -44,7 +44,9 @@ impl Session {
 
     /// The `count` numbers from `first` will never be sent again. A number is finished once.
     pub(crate) fn finish(&mut self, first: u64, count: u64) {
-        debug_assert!(first >= self.finished_below() && first + count <= self.next);
+        // An empty batch holds no number, so the watermark may pass its `first`.
+        debug_assert!(count == 0 || first >= self.finished_below());
+        debug_assert!(first + count <= self.next);
         for sequence in first..first + count {
             let bit = sequence - self.base;
             let word = (bit / WORD_BITS) as usize;
@@ -116,5 +118,14 @@ mod tests {
         session.finish(1, 1);
         assert_eq!(session.finished_below(), 300_002);
         assert!(session.words.len() <= 1);
+    }
+
+    #[test]
+    fn an_empty_batch_may_finish_after_a_later_write() {
+        let mut session = Session::new();
+        let (empty, later) = (session.begin(0), session.begin(1));
+        session.finish(later, 1);
+        session.finish(empty, 0);
+        assert_eq!(session.finished_below(), 2);
     }
 }

@@ -50,12 +50,20 @@ pub use caucus_power::random;
 pub use cluster::{Cluster, Options};
 pub use guarded::Guarded;
 
-/// Says that a test can't be done here, where it is seen: what `print!` writes is kept from view if the test
-/// passes.
+/// Reports that the calling test lacks a prerequisite. Every test that returns early for that reason must call this.
+///
+/// # Panics
+///
+/// In strict mode (`CAUCUS_TEST_STRICT=1`), so that the test fails.
+#[track_caller]
 pub fn say_skipped(why: &str) {
     use std::io::Write;
-    // Nobody to tell, then.
-    let _ = writeln!(std::io::stderr(), "SKIPPED, a test of the cluster: {why}");
+    let is_strict = std::env::var_os("CAUCUS_TEST_STRICT").is_some_and(|value| value == "1");
+    assert!(!is_strict, "strict mode does not allow a skip: {why}");
+    let thread = std::thread::current();
+    let test = thread.name().unwrap_or("a test");
+    // The test harness would hide the output of `eprintln!`, because the test passes.
+    let _ = writeln!(std::io::stderr(), "SKIPPED: {test}: {why}");
 }
 
 /// Runs the parts of a test that share a cluster, one after the other. Each one's name is written as it begins, so that

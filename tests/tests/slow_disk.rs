@@ -6,7 +6,7 @@ use std::time::Duration;
 use caucus_tests::metrics::Scrape;
 use caucus_tests::strace::{Strace, Sync};
 use caucus_tests::wait::wait_until;
-use caucus_tests::{Cluster, Options, kv};
+use caucus_tests::{Cluster, Options, kv, say_skipped};
 use serde_json::json;
 
 const LIMIT: Duration = Duration::from_secs(90);
@@ -24,8 +24,7 @@ fn refused(cluster: &Cluster, nodes: &[u32]) -> f64 {
 #[test]
 fn two_slow_disks_of_three_slow_a_cluster_down_and_do_not_shut_it() {
     if !Strace::is_here() {
-        eprintln!("left out: no strace");
-        return;
+        return say_skipped("strace is not installed, or may not trace processes");
     }
     let mut cluster = Cluster::start(Options::nodes(3));
     for delay in [400, 800].map(Duration::from_millis) {

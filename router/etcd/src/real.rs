@@ -1,5 +1,6 @@
 //! A real etcd to compare with, where Debian's etcd-server is.
 
+use std::io::Write;
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -27,7 +28,8 @@ impl Etcd {
     /// Starts it, and waits until it serves; none if it isn't installed.
     pub async fn start() -> Option<Self> {
         if !Path::new(ETCD).exists() {
-            println!("skipped: no {ETCD}");
+            // `tests/strict` looks for this line, and the test harness would hide the output of `eprintln!`.
+            let _ = writeln!(std::io::stderr(), "SKIPPED: {ETCD} is not installed");
             return None;
         }
         for _ in 0..ATTEMPTS {

@@ -15,7 +15,7 @@ use caucus_etcd::health::health_check_response::ServingStatus;
 use caucus_etcd::health::health_client::HealthClient;
 use caucus_tests::http::Client;
 use caucus_tests::wait::wait_until;
-use caucus_tests::{Cluster, Options, process};
+use caucus_tests::{Cluster, Options, process, say_skipped};
 use serde_json::{Value, json};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
@@ -32,6 +32,8 @@ fn a_store_without_users_says_so() {
         // It asks for a token first.
         let put = ["--user", "root:secret", "put", "/a/b/c", "d"];
         assert_eq!(etcdctl(&cluster.address(1), &put, ""), "OK\n");
+    } else {
+        say_skipped("etcdctl is not installed");
     }
     let mut client = cluster.client(1);
     let mut post = |path: &str, body: Value| {

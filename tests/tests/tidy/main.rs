@@ -1,7 +1,10 @@
-//! Rules that a compiler doesn't check: sizes, arrows between crates, names, words; and in `pages` the
-//! documentation.
+//! Rules that a compiler doesn't check: sizes, arrows between crates, names, words; the documentation in `pages`
+//! and `error_codes`; skipped tests in `skips`; the build and CI scripts in `scripts`.
 
 mod pages;
+mod sandbox;
+mod scripts;
+mod skips;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,0 +1,148 @@
+//! Runs copies of the repository's scripts against fake commands. `PATH` holds only the fakes and a few file utilities, so a
+//! script cannot reach the real `apt-get`, `systemctl` or `cargo`.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use caucus_tests::sources;
+use tempfile::TempDir;
+
+const COPIED: &str = ".ci deploy/local tests/strict tests/clients/go.mod tests/clients/java";
+const UTILITIES: &str = "awk bash cat chmod cksum cp cut dirname env find flock grep head mkdir mktemp mv nproc paste rm \
+                         sed sha256sum sort tail touch tr wc";
+
+/// A Debian machine with the build tools. `packages/NAME` marks an installed package, and `units/NAME` a systemd unit.
+const FAKES: [(&str, &str); 8] = [
+    ("id", "echo 0"),
+    ("c++", ""),
+    ("curl", ""),
+    ("ldconfig", "echo libclang.so"),
+    ("cargo", ""),
+    (
+        "dpkg-query",
+        r#"[ -e "$HOME/packages/${!#}" ] && echo installed"#,
+    ),
+    (
+        "apt-get",
+        r#"[ "$1" = install ] || exit 0
+        for package in "${@:5}"; do
+            echo "install $package" >>"$HOME/calls"
+            touch "$HOME/packages/$package"
+            case $package in
+            etcd-server) touch "$HOME/units/etcd.service" ;;
+            prometheus) touch "$HOME/units/prometheus.service" ;;
+            golang-go) cp "$HOME/debian-go" "$HOME/bin/go" ;;
+            esac
+        done"#,
+    ),
+    (
+        "systemctl",
+        r#"if [ "$1" != show ]; then echo "systemctl $*" >>"$HOME/calls"
+        elif [ -e "$HOME/units/${!#}" ]; then echo loaded
+        else echo not-found; fi"#,
+    ),
+];
+
+/// A temporary home directory that also holds the copied scripts.
+pub(crate) struct Sandbox {
+    home: TempDir,
+}
+
+/// The result of a script.
+#[derive(Debug)]
+pub(crate) struct Run {
+    pub(crate) succeeded: bool,
+    /// Standard output, then standard error.
+    pub(crate) output: String,
+    /// The lines that the fakes appended to `$HOME/calls`.
+    pub(crate) calls: Vec<String>,
+}
+
+impl Sandbox {
+    pub(crate) fn new() -> Sandbox {
+        // Not in the system's temporary directory, which may be mounted with `noexec`.
+        let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"));
+        let home = home.expect("a temporary directory");
+        let script = r#"cp -r --parents $2 "$1" && cd "$1" && mkdir bin packages units &&
+            for name in $3; do ln -s "$(type -P "$name")" "bin/$name" || exit; done"#;
+        prepare(script, home.path(), &[COPIED, UTILITIES]);
+        let sandbox = Sandbox { home };
+        for (name, body) in FAKES {
+            sandbox.command(name, body);
+        }
+        sandbox
+    }
+
+    pub(crate) fn path(&self, path: &str) -> PathBuf {
+        self.home.path().join(path)
+    }
+
+    /// Puts a fake command on `PATH`.
+    pub(crate) fn command(&self, name: &str, body: &str) {
+        self.script(&format!("bin/{name}"), body);
+    }
+
+    /// A child process writes the file. If this process did, a concurrent `fork` could inherit the open descriptor, and
+    /// executing the file would fail with `ETXTBSY`.
+    pub(crate) fn script(&self, path: &str, body: &str) {
+        let script = r#"mkdir -p "${1%/*}" && rm -f "$1" &&
+            printf '#!/usr/bin/env bash\n%s\n' "$2" >"$1" && chmod +x "$1""#;
+        prepare(script, &self.path(path), &[body]);
+    }
+
+    /// Runs shell commands in the home directory. `ROCKSDB_LIB_DIR` is set, so `.setup` does not compile RocksDB.
+    pub(crate) fn run(&self, commands: &str) -> Run {
+        std::fs::write(self.path("calls"), "").expect("the sandbox is writable");
+        let done = Command::new(self.path("bin/bash"))
+            .args(["-euo", "pipefail", "-c", commands])
+            .current_dir(self.home.path())
+            .env_clear()
+            .env("HOME", self.home.path())
+            .env("PATH", self.path("bin"))
+            .env("CARGO_TARGET_DIR", self.path("target"))
+            .env("ROCKSDB_LIB_DIR", self.path("rocksdb"))
+            .output()
+            .expect("bash starts");
+        let calls = std::fs::read_to_string(self.path("calls")).expect("the file was created");
+        Run {
+            succeeded: done.status.success(),
+            output: String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned(),
+            calls: calls.lines().map(str::to_owned).collect(),
+        }
+    }
+}
+
+impl Run {
+    #[track_caller]
+    pub(crate) fn succeeds(self) -> Run {
+        assert!(self.succeeded, "{self:#?}");
+        self
+    }
+
+    #[track_caller]
+    pub(crate) fn fails_with(self, message: &str) -> Run {
+        assert!(
+            !self.succeeded && self.output.contains(message),
+            "{self:#?}"
+        );
+        self
+    }
+
+    /// The recorded calls that contain `text`.
+    pub(crate) fn calls_with(&self, text: &str) -> Vec<&str> {
+        let calls = self.calls.iter().map(String::as_str);
+        calls.filter(|call| call.contains(text)).collect()
+    }
+}
+
+/// Runs a script with the real `PATH`, at the top of the repository.
+fn prepare(script: &str, path: &Path, arguments: &[&str]) {
+    let done = Command::new("bash")
+        .args(["-c", script, "prepare"])
+        .arg(path)
+        .args(arguments)
+        .current_dir(sources::root())
+        .output()
+        .expect("bash starts");
+    assert!(done.status.success(), "{done:?}");
+}
