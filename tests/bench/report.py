@@ -1,4 +1,4 @@
-"""Tables for the terminal and for docs/benchmarks.md."""
+"""Tables for the terminal, for docs/benchmarks.md and for tests/bench/README.md."""
 
 import pathlib
 from typing import Any
@@ -40,6 +40,11 @@ def target_table(rows: list[Row]) -> list[list[str]]:
     return lines + [[row.what, row.value_text(), row.bound_text(), row.verdict()] for row in rows]
 
 
+def summary_table(rows: list[Row]) -> list[list[str]]:
+    """The measured figures, without the project's targets."""
+    return [["figure", "measured"], *([row.what, row.value_text()] for row in rows)]
+
+
 def profile_table(results: Results) -> list[list[str]]:
     """One line a part, one column a workload; nothing without profiles."""
     columns = {name: result["shares"] for name, result in results.items() if "shares" in result}
@@ -77,10 +82,13 @@ def section(run: dict[str, Any], results: Results, rows: list[Row]) -> str:
 | time | {run["duration_s"]} s measured after {run["warmup_s"]} s of warm-up; the median of {run["rounds"]} round(s) |
 | once | leases, memory, groups and profiles |
 | reads | linearizable in etcd and Caucus; in ZooKeeper what the session's server has |"""
-    targets, measurements = markdown(target_table(rows)), markdown(measured_table(results))
-    if profiled := profile_table(results):
-        measurements += f"\n\n### Profiles\n\n{markdown(profiled)}"
-    return f"{BEGIN}\n\n{how}\n\n### Targets\n\n{targets}\n\n### Measurements\n\n{measurements}\n\n{END}"
+    summary, measurements = markdown(summary_table(rows)), markdown(measured_table(results))
+    return f"{BEGIN}\n\n{how}\n\n### Summary\n\n{summary}\n\n### Measurements\n\n{measurements}\n\n{END}"
+
+
+def profile_section(profiles: list[list[str]]) -> str:
+    """The generated part of tests/bench/README.md."""
+    return f"{BEGIN}\n\n{markdown(profiles)}\n\n{END}"
 
 
 def write_section(path: pathlib.Path, text: str) -> None:

@@ -1,6 +1,7 @@
 //! Rules that a compiler doesn't check: sizes, arrows between crates, names, words; the documentation in `pages`
 //! and `error_codes`; skipped tests in `skips`; the build and CI scripts in `scripts`.
 
+mod error_codes;
 mod pages;
 mod sandbox;
 mod scripts;
