@@ -2,9 +2,14 @@
 
 use caucus_etcd::etcdserverpb::kv_client::KvClient;
 use caucus_etcd::etcdserverpb::request_op::Request;
+use caucus_etcd::etcdserverpb::watch_client::WatchClient;
+use caucus_etcd::etcdserverpb::watch_request::RequestUnion;
 use caucus_etcd::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    WatchCreateRequest, WatchRequest,
 };
+use caucus_etcd::v3electionpb::CampaignRequest;
+use caucus_etcd::v3electionpb::election_client::ElectionClient;
 use caucus_tests::http::Client;
 use caucus_tests::{Cluster, Options};
 use serde_json::Value;
@@ -234,4 +239,52 @@ fn errors_are_etcds_word_for_word() {
             assert_eq!(ours, theirs, "case {number}: the gateways");
         }
     }
+    run(async { oversized_messages_exhaust_resources(node(&cluster, 1)).await });
+    if let Some(etcd) = &etcd {
+        run(async { oversized_messages_exhaust_resources(channel(etcd.address())).await });
+    }
+    a_preflight_request_is_not_a_server_error(&cluster.address(1));
+}
+
+/// Covers the fast path of unary calls, tonic's unary calls, and streams.
+async fn oversized_messages_exhaust_resources(channel: Channel) {
+    let large = || vec![b'x'; 5 << 20];
+    let oversized = PutRequest {
+        value: vec![b'x'; 3 << 20].into(),
+        ..put("large")
+    };
+    let put = KvClient::new(channel.clone()).put(oversized).await.err();
+    let campaign = CampaignRequest {
+        name: large().into(),
+        ..CampaignRequest::default()
+    };
+    let mut elections = ElectionClient::new(channel.clone());
+    let campaign = elections.campaign(campaign).await.err();
+    let create = RequestUnion::CreateRequest(WatchCreateRequest {
+        key: large().into(),
+        ..WatchCreateRequest::default()
+    });
+    let requests = futures::stream::iter([WatchRequest {
+        request_union: Some(create),
+    }]);
+    let watch = match WatchClient::new(channel).watch(requests).await {
+        Ok(answers) => answers.into_inner().message().await.err(),
+        Err(status) => Some(status),
+    };
+    for status in [put, campaign, watch] {
+        let status = status.expect("the message is refused");
+        assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
+        let text = "grpc: received message larger than max (";
+        assert!(status.message().starts_with(text), "{status}");
+    }
+}
+
+fn a_preflight_request_is_not_a_server_error(address: &str) {
+    let headers = [
+        ("origin", "https://app.example.org"),
+        ("access-control-request-method", "POST"),
+    ];
+    let answer = Client::new(address).request("OPTIONS", "/v3/kv/range", &headers, b"");
+    let answer = answer.expect("an answer");
+    assert_eq!((answer.status, answer.header("allow")), (405, Some("POST")));
 }

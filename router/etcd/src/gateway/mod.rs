@@ -14,6 +14,7 @@ use axum::extract::Request;
 use axum::response::Response;
 use axum::routing::{MethodFilter, MethodRouter, on};
 use bytes::Bytes;
+use http::{Method, StatusCode};
 use tonic::Status;
 
 use crate::check::{MAX_REQUEST_BYTES, MESSAGE_OVERHEAD_BYTES};
@@ -207,7 +208,12 @@ pub fn last_line(status: Status) -> Bytes {
     line::<()>(Err(status))
 }
 
-/// Since 3.5 etcd has no 405 but, for a method that a path doesn't take, 501.
-async fn wrong_method() -> Response {
-    refusal(&Status::unimplemented("Method Not Allowed"))
+/// Since 3.5, etcd's gateway answers an unsupported method with 501. `OPTIONS` never reaches etcd's gateway; here it is 405,
+/// because a browser's preflight request from an origin that is not allowed is not a server error.
+async fn wrong_method(method: Method) -> Response {
+    let mut response = refusal(&Status::unimplemented("Method Not Allowed"));
+    if method == Method::OPTIONS {
+        *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
+    }
+    response
 }

@@ -31,6 +31,7 @@ mod range_stream;
 mod ranges;
 mod read_only;
 mod reply;
+mod size_limit;
 mod snapshot;
 mod tree;
 mod unary;

@@ -30,6 +30,7 @@ use tonic::codegen::Service;
 
 use super::health::Serving;
 use super::leaderless::{self, Leader};
+use super::size_limit::{DEFAULT_BYTES_MAX, SizeLimit};
 use super::unary::framed;
 use super::{Etcd, EtcdOptions, NodeFacts, probes, unary};
 use crate::Frontend;
@@ -136,7 +137,12 @@ impl Mount {
         {
             return call(visitor.unwrap_or_else(|| self.etcd.clone()), request);
         }
-        let service = path.split('/').nth(1).unwrap_or_default();
+        let bytes_max = match path.starts_with("/etcdserverpb.KV/") {
+            true => gateway::MAX_MESSAGE_BYTES,
+            false => DEFAULT_BYTES_MAX,
+        };
+        let request = request.map(|body| SizeLimit::new(body, bytes_max));
+        let service = request.uri().path().split('/').nth(1).unwrap_or_default();
         let called = match service {
             "etcdserverpb.KV" => of(&self.kv, visitor, kv).call(request),
             "etcdserverpb.Watch" => of(&self.watch, visitor, watch).call(request),

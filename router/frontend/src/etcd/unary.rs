@@ -23,8 +23,8 @@ use tonic::codec::Codec;
 use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap};
 use tonic::{Status, Streaming};
 
-/// Before a message: whether it is compressed, and its length.
-const PREFIX_BYTES: usize = 5;
+use super::size_limit::{DEFAULT_BYTES_MAX, PREFIX_BYTES, SizeLimit};
+
 /// Of a message that takes the short way: a frame of HTTP/2, far below the limit of any call.
 const SHORT_BYTES_MAX: usize = 16 << 10;
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
@@ -72,6 +72,7 @@ where
         return Ok(message);
     }
     let all = StreamBody::new(stream::iter(first).chain(BodyStream::new(body)));
+    let all = SizeLimit::new(all, bytes_max.unwrap_or(DEFAULT_BYTES_MAX));
     let decoder = SizedCodec::<(), Q>::default().decoder();
     let mut messages = Box::new(Streaming::new_request(decoder, all, None, bytes_max));
     let message = messages.message().await?;
@@ -180,7 +181,7 @@ mod tests {
         }
         assert_eq!(
             received(&[whole], Some(2)).await,
-            Err(tonic::Code::OutOfRange)
+            Err(tonic::Code::ResourceExhausted)
         );
     }
 }
