@@ -4,6 +4,8 @@
 //! confirmed term. So it may stop and go on anywhere, and two controllers do no harm: the catalog
 //! refuses what doesn't fit it any more. It looks again when the catalog or the leadership changes, and every second.
 
+mod takeover;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -176,9 +178,10 @@ pub(crate) fn decide(
         return Some(Command::StepRules(version, RulesStep::GiveUp));
     }
     if has_groups {
-        let repair = planner::repair(catalog, usable, &health.dead, limits);
-        let even = || limits.is_auto.then(|| planner::even(catalog, usable))?;
-        return repair
+        let Health { usable, dead, .. } = takeover::adjust(catalog, health);
+        let even = || limits.is_auto.then(|| planner::even(catalog, &usable))?;
+        return takeover::next(catalog, health)
+            .or_else(|| planner::repair(catalog, &usable, &dead, limits))
             .or_else(even)
             .or_else(|| planner::rebalance(catalog, limits, &health.weights, health.is_due));
     }

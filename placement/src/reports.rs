@@ -15,6 +15,9 @@ use crate::planner::Weights;
 use crate::view::CatalogView;
 use crate::work::Work;
 
+/// A node that has missed three reports is silent.
+const SILENT_AFTER: Duration = Duration::from_secs(3);
+
 pub(crate) struct Reports {
     view: Arc<CatalogView>,
     clock: Clock,
@@ -33,6 +36,8 @@ pub(crate) struct Health {
     pub(crate) usable: BTreeSet<NodeId>,
     /// Their replicas are to be built elsewhere.
     pub(crate) dead: BTreeSet<NodeId>,
+    /// They have missed their last reports, and may still be usable.
+    pub(crate) silent: BTreeSet<NodeId>,
     /// The highest format level of each node that has said it to this leader.
     pub(crate) levels: BTreeMap<NodeId, u32>,
     /// Since when this is the leader's view.
@@ -166,6 +171,9 @@ impl Reports {
                 NodeState::Alive => drop(health.usable.insert(id)),
                 NodeState::Suspect => {}
                 NodeState::Dead => drop(health.dead.insert(id)),
+            }
+            if liveness.silent_for(id, now) >= SILENT_AFTER {
+                health.silent.insert(id);
             }
             // A word from an earlier term may be that of another release.
             if let Some(about) = known.get(&id).filter(|_| liveness.has_heard(id)) {

@@ -234,3 +234,73 @@ fn groups_get_the_replicas_that_they_lack_as_nodes_come() {
         assert!(replicas.eq([data; 4]), "{nodes} nodes");
     }
 }
+
+/// Registers node `id` at the peer address of node `other`.
+fn register_at(catalog: &mut Catalog, id: u32, other: u32, roles: Roles) {
+    let Command::RegisterNode(register) = node(id, true) else {
+        unreachable!("`node` makes a registration");
+    };
+    let register = Command::RegisterNode(RegisterNode {
+        peer_address: format!("n{other}:1"),
+        roles,
+        ..register
+    });
+    catalog.apply(register).answer.unwrap();
+}
+
+/// All nodes are usable, and these have missed their last reports.
+fn silent(catalog: &Catalog, nodes: &[u32]) -> Health {
+    Health {
+        usable: catalog.nodes().map(|record| record.node.id).collect(),
+        silent: nodes.iter().copied().map(NodeId).collect(),
+        ..Health::default()
+    }
+}
+
+#[test]
+fn a_new_node_replaces_the_silent_node_at_its_address() {
+    let mut catalog = grown();
+    register_at(&mut catalog, 5, 2, Roles::ALL);
+    for nodes in [&[][..], &[2, 5]] {
+        assert_eq!(
+            decide(&catalog, &silent(&catalog, nodes), &beginning()),
+            None
+        );
+    }
+    while let Some(command) = decide(&catalog, &silent(&catalog, &[2]), &beginning()) {
+        catalog.apply(command).answer.unwrap();
+        for (group, change) in catalog.under_way().replicas {
+            let number = change.number;
+            let end = Command::EndReplicas(ChangeId { group, number });
+            catalog.apply(end).answer.unwrap();
+        }
+    }
+    assert!(catalog.node(NodeId(2)).is_none());
+    let placement = catalog.placement();
+    let mut groups = catalog.groups().chain(&placement);
+    assert!(groups.all(|group| group.replica_on(NodeId(5)).is_some()));
+}
+
+#[test]
+fn a_member_that_moves_to_the_address_of_a_silent_node_does_not_replace_it() {
+    let mut catalog = grown();
+    register_at(&mut catalog, 3, 2, Roles::ALL);
+    assert_eq!(
+        decide(&catalog, &silent(&catalog, &[2]), &beginning()),
+        None
+    );
+}
+
+#[test]
+fn a_replacement_that_the_catalog_would_refuse_is_not_proposed() {
+    let mut catalog = grown();
+    let without_shard = Roles {
+        shard: false,
+        ..Roles::ALL
+    };
+    register_at(&mut catalog, 5, 2, without_shard);
+    assert_eq!(
+        decide(&catalog, &silent(&catalog, &[2]), &beginning()),
+        None
+    );
+}

@@ -1,0 +1,97 @@
+//! Replacement of a silent node by a new node at the same peer address.
+//!
+//! A machine that loses its disk rejoins under a new node ID and keeps its address. The old node cannot return there, so
+//! the controller does not wait for `dead_after`:
+//!
+//! ```text
+//!   empty new node at the address of a silent one ─▶ Replace ─▶ repair moves the replicas ─▶ Remove
+//! ```
+//!
+//! Only a newer node without replicas starts a replacement. Nodes that exchange addresses and restart at different times
+//! therefore keep their replicas. The catalog records the replacement, so the next placement leader continues it.
+
+use std::collections::BTreeMap;
+
+use caucus_ring::{Node, NodeId};
+
+use crate::catalog::{Catalog, Command, NodeChange};
+use crate::reports::Health;
+
+/// Two nodes with the same peer address.
+struct Takeover {
+    old: NodeId,
+    /// The newest node at that address.
+    new: NodeId,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// The old node has reported recently: it has just stopped, or the two nodes are misconfigured.
+    Undecided,
+    /// The old node is silent, and the new node is empty.
+    Due,
+    /// The catalog has recorded the replacement.
+    Replacing,
+}
+
+/// The next command that starts or completes a replacement.
+pub(super) fn next(catalog: &Catalog, health: &Health) -> Option<Command> {
+    let mut commands = takeovers(catalog, health).filter_map(|takeover| {
+        let change = match takeover.stage {
+            Stage::Undecided => return None,
+            Stage::Due => NodeChange::Replace(takeover.new),
+            Stage::Replacing if has_replicas(catalog, takeover.old) => return None,
+            Stage::Replacing => NodeChange::Remove,
+        };
+        Some(Command::ChangeNode(takeover.old, change))
+    });
+    // The new node may lack a role. A command that is refused at every step would block all repairs.
+    commands.find(|command| catalog.clone().apply(command.clone()).answer.is_ok())
+}
+
+/// The health by which replicas are placed: a node that is being replaced is dead, and its successor stays empty until the
+/// replacement is decided.
+pub(super) fn adjust(catalog: &Catalog, health: &Health) -> Health {
+    let mut adjusted = health.clone();
+    for Takeover { old, new, stage } in takeovers(catalog, health) {
+        match stage {
+            Stage::Undecided => _ = adjusted.usable.remove(&new),
+            Stage::Due => {}
+            Stage::Replacing => {
+                adjusted.usable.remove(&old);
+                adjusted.dead.insert(old);
+            }
+        }
+    }
+    adjusted
+}
+
+fn takeovers<'a>(catalog: &'a Catalog, health: &'a Health) -> impl Iterator<Item = Takeover> + 'a {
+    let nodes = || catalog.nodes().map(|record| &record.node);
+    // Nodes are ordered by ID, so the newest node of each address remains.
+    let newest: BTreeMap<&str, NodeId> =
+        nodes().map(|node| (&*node.peer_address, node.id)).collect();
+    let heirs = catalog.under_way().heirs;
+    nodes().filter_map(move |node: &Node| {
+        let (old, new) = (node.id, newest[&*node.peer_address]);
+        if old == new || health.silent.contains(&new) {
+            return None;
+        }
+        let is_recorded = heirs.get(&old) == Some(&new);
+        let stage = match (health.silent.contains(&old), is_recorded) {
+            (true, true) => Stage::Replacing,
+            (false, true) => return None,
+            (_, false) if has_replicas(catalog, new) => return None,
+            (true, false) => Stage::Due,
+            (false, false) => Stage::Undecided,
+        };
+        Some(Takeover { old, new, stage })
+    })
+}
+
+fn has_replicas(catalog: &Catalog, node: NodeId) -> bool {
+    let placement = catalog.placement();
+    let mut groups = catalog.groups().chain(&placement);
+    groups.any(|group| group.replica_on(node).is_some())
+}
