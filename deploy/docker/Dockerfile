@@ -9,13 +9,14 @@ RUN --mount=type=cache,target=/cache --mount=type=cache,target=/usr/local/cargo/
     XDG_CACHE_HOME=/cache CARGO_TARGET_DIR=/cache/target DPKG_DEB_COMPRESSOR_TYPE=none /src/deploy/local/package $options /out
 
 FROM debian:bookworm-slim
-RUN apt-get update && apt-get install -y --no-install-recommends libstdc++6 && rm -rf /var/lib/apt/lists/* \
+# The S3 client for backups needs root certificates.
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates libstdc++6 && rm -rf /var/lib/apt/lists/* \
     && useradd --system --uid 7400 --create-home --home-dir /var/lib/caucus caucus
 COPY --from=build /out/caucus /usr/local/bin/caucus
 COPY --from=build /out/caucus.toml /etc/caucus/reference.toml
 USER caucus
 VOLUME /var/lib/caucus
-EXPOSE 7400 7401
+EXPOSE 7400 7401 7402
 ENV CAUCUS_NODE_DATA_DIR=/var/lib/caucus/data
 ENTRYPOINT ["caucus"]
 CMD ["server"]

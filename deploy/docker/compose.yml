@@ -20,6 +20,8 @@ x-node: &node
 x-settings: &settings
   CAUCUS_LISTEN_CLIENT: 0.0.0.0:7400
   CAUCUS_LISTEN_PEER: 0.0.0.0:7401
+  # A container whose volume was deleted joins under a new number and replaces its former node.
+  CAUCUS_CLUSTER_REJOIN_AFTER_DATA_LOSS: "true"
   CAUCUS_CLUSTER_INITIAL_PLACEMENT: >-
     [{ id = 1, peer = "caucus-1:7401" }, { id = 2, peer = "caucus-2:7401" }, { id = 3, peer = "caucus-3:7401" }]
 

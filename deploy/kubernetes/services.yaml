@@ -28,3 +28,6 @@ spec:
     - name: peer
       port: 7401
       targetPort: peer
+    - name: probes
+      port: 7402
+      targetPort: probes

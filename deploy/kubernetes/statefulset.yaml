@@ -8,9 +8,11 @@ spec:
   # The pods are caucus-1 to caucus-3, as the nodes are numbered from 1.
   ordinals:
     start: 1
-  # The first start needs all of them at once. Later changes are made one pod after the other all the same.
+  # The first start needs all pods at once. A rollout still replaces one pod at a time, but under this policy it may not check
+  # the other pods first: start it only when `caucus cluster status` is healthy. Before deleting a pod by hand, run
+  # `caucus node safe-to-stop NODE --wait`.
   podManagementPolicy: Parallel
-  # Replicas on a node that is back may still be behind.
+  # A margin between two pods of a rollout, in which clients reconnect and leaders are rebalanced.
   minReadySeconds: 10
   selector:
     matchLabels:
@@ -49,17 +51,7 @@ spec:
       containers:
         - name: caucus
           image: caucus
-          # A cluster begins on the first pods, under their own numbers. Whoever has no data when there is a cluster joins it,
-          # and gets a number from it; the data remember it.
-          command:
-            - sh
-            - -c
-            - |
-              if [ "$POD_INDEX" -le 3 ] && [ ! -e "$CAUCUS_NODE_DATA_DIR/IDENTITY" ] \
-                  && ! caucus ready --endpoints http://caucus:7400 --timeout 2; then
-                  export CAUCUS_NODE_ID="$POD_INDEX"
-              fi
-              exec caucus server
+          args: [server]
           env:
             - name: POD_NAME
               valueFrom:
@@ -69,10 +61,14 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
-            - name: POD_INDEX
+            # The number that a new volume requests. The volume keeps the number that the cluster has accepted.
+            - name: CAUCUS_NODE_ID
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            # A pod that has lost its volume joins under a new number and replaces its former node.
+            - name: CAUCUS_CLUSTER_REJOIN_AFTER_DATA_LOSS
+              value: "true"
             # Empty where Kubernetes (before 1.35) doesn't tell pods their zone.
             - name: CAUCUS_NODE_ZONE
               valueFrom:
@@ -84,6 +80,9 @@ spec:
               value: 0.0.0.0:7400
             - name: CAUCUS_LISTEN_PEER
               value: 0.0.0.0:7401
+            # Plain HTTP for the kubelet and Prometheus, also when the client port requires certificates.
+            - name: CAUCUS_LISTEN_PROBES
+              value: 0.0.0.0:7402
             - name: CAUCUS_LISTEN_ADVERTISE_CLIENT
               value: $(POD_NAME).caucus-nodes.$(POD_NAMESPACE).svc:7400
             - name: CAUCUS_LISTEN_ADVERTISE_PEER
@@ -93,25 +92,26 @@ spec:
                 [{ id = 1, peer = "caucus-1.caucus-nodes:7401" },
                 { id = 2, peer = "caucus-2.caucus-nodes:7401" },
                 { id = 3, peer = "caucus-3.caucus-nodes:7401" }]
-            - name: CAUCUS_CLUSTER_SEEDS
-              value: caucus-1.caucus-nodes:7401,caucus-2.caucus-nodes:7401,caucus-3.caucus-nodes:7401
           ports:
             - name: client
               containerPort: 7400
             - name: peer
               containerPort: 7401
+            - name: probes
+              containerPort: 7402
+          # A pod is ready when its own replicas have caught up. Rollouts and the disruption budget rely on this.
           readinessProbe:
             httpGet:
               path: /readyz
-              port: client
+              port: probes
             periodSeconds: 2
             timeoutSeconds: 3
             failureThreshold: 2
-          # Never /readyz: it says no when other nodes are away.
+          # Never /readyz: a restart does not help a node that is catching up or waiting for other nodes.
           livenessProbe:
             httpGet:
               path: /livez
-              port: client
+              port: probes
             initialDelaySeconds: 10
             periodSeconds: 10
             timeoutSeconds: 5

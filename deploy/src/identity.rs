@@ -114,7 +114,7 @@ struct Identity {
     cluster_name: String,
     /// Hexadecimal; none until the node has registered.
     cluster_id: Option<String>,
-    /// None until the cluster assigned it.
+    /// None until the cluster assigned it. While `cluster_id` is none, it is only the number that the node requests.
     node: Option<NonZeroU32>,
     /// Sixteen random bytes, hexadecimal.
     storage_id: String,
@@ -195,7 +195,9 @@ impl DataDir {
     /// Keeps what the cluster answered to the registration; an error if something else is kept already.
     pub(crate) fn remember(&mut self, node: NonZeroU32, cluster_id: &[u8]) -> Result<(), Error> {
         let cluster_id = to_hex(cluster_id);
-        if let Some(found) = self.identity.node.filter(|found| *found != node) {
+        let has_registered = self.identity.cluster_id.is_some();
+        let registered = self.identity.node.filter(|_| has_registered);
+        if let Some(found) = registered.filter(|found| *found != node) {
             return Err(Error::OtherNode {
                 dir: self.path.clone(),
                 found: found.get(),
@@ -294,6 +296,8 @@ fn check(dir: &Path, mut found: Identity, config: &Checked) -> Result<Identity, 
         return Err(Error::OtherEngine(dir.to_owned()));
     }
     match (found.node, config.node_id()) {
+        // The node may have rejoined under another number than the configured one.
+        (Some(_), _) if config.cluster.rejoin_after_data_loss => Ok(found),
         (Some(found), Some(expected)) if found != expected => Err(Error::OtherNode {
             dir: dir.to_owned(),
             found: found.get(),

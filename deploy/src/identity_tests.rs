@@ -50,6 +50,18 @@ fn an_assigned_number_is_kept() {
 }
 
 #[test]
+fn a_number_from_rejoining_overrides_the_configured_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let rejoining = config(dir.path(), &["cluster.rejoin_after_data_loss=true"]);
+    let mut rejoined = DataDir::open(&rejoining).unwrap();
+    rejoined.remember(seven(), &[1]).unwrap();
+    drop(rejoined);
+    assert_eq!(DataDir::open(&rejoining).unwrap().node(), Some(seven()));
+    let strict = DataDir::open(&config(dir.path(), &[]));
+    assert!(matches!(strict, Err(Error::OtherNode { .. })));
+}
+
+#[test]
 fn one_process_at_a_time() {
     let dir = tempfile::tempdir().unwrap();
     let held = DataDir::open(&config(dir.path(), &[])).unwrap();

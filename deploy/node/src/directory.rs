@@ -2,19 +2,23 @@
 //!
 //! They are kept in the engine, for the nodes that the configuration names may all have left since. Nothing else of a map is:
 //! who goes by an old one would bring back what is gone.
+//!
+//! A node that has moved announces its address in its registration request. The announcement overrides the map while the link
+//! that carried it is open, because the map cannot change before the placement group has a quorum again.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
 use caucus_engine::{Engine, Error, Space, WriteBatch, keys};
+use caucus_peer::Link;
 use caucus_raft::Directory;
 use caucus_ring::ClusterMap;
 use prost::Message;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use caucus_placement::Voter;
+use crate::Settings;
 
 /// `record` of [`keys::node`]: [`KnownNodes`]. For ever.
 const KNOWN_NODES: u8 = 2;
@@ -36,9 +40,26 @@ struct KnownNode {
     has_placement: bool,
 }
 
+/// An address that a node has announced, and that the cluster map does not have yet.
+#[derive(Clone)]
+struct Announcement {
+    peer_addr: String,
+    link: Weak<Link>,
+}
+
+impl Announcement {
+    fn is_current(&self) -> bool {
+        self.link.upgrade().is_some_and(|link| !link.is_gone())
+    }
+}
+
 /// Peer addresses by node.
 pub(crate) struct AddressBook {
     addresses: ArcSwap<HashMap<u32, String>>,
+    /// At most one for each node in `addresses`.
+    announcements: ArcSwap<HashMap<u32, Announcement>>,
+    /// This node and its configured address, if its number is known.
+    own: Option<(u32, String)>,
     engine: Arc<dyn Engine>,
     /// As it is in the engine.
     known: std::sync::Mutex<KnownNodes>,
@@ -46,28 +67,80 @@ pub(crate) struct AddressBook {
 
 impl AddressBook {
     /// The first members of the placement group, and what is kept.
-    pub(crate) fn open(voters: &[Voter], engine: Arc<dyn Engine>) -> Result<AddressBook, Error> {
+    pub(crate) fn open(settings: &Settings, engine: Arc<dyn Engine>) -> Result<AddressBook, Error> {
         let known = match engine.get(Space::State, &keys::node(KNOWN_NODES))? {
             Some(stored) => KnownNodes::decode(stored).map_err(|error| Error::Corruption {
                 context: format!("the known nodes: {error}"),
             })?,
             None => KnownNodes::default(),
         };
-        let first = voters.iter().map(|v| (v.node, v.peer_addr.clone()));
+        let first = settings
+            .voters
+            .iter()
+            .map(|v| (v.node, v.peer_addr.clone()));
         let later = known.nodes.iter();
         let later = later.map(|node| (node.node, node.peer_addr.clone()));
         Ok(AddressBook {
             addresses: ArcSwap::from_pointee(first.chain(later).collect()),
+            announcements: ArcSwap::default(),
+            own: settings
+                .node
+                .map(|node| (node.get(), settings.peer_addr.clone())),
             engine,
             known: std::sync::Mutex::new(known),
         })
     }
 
-    /// Where the placement group was, by the last map.
+    /// The current addresses of the nodes that held the placement group in the last map.
     pub(crate) fn placement(&self) -> Vec<String> {
         let known = self.known.lock().expect("no panic under this lock");
         let members = known.nodes.iter().filter(|node| node.has_placement);
-        members.map(|node| node.peer_addr.clone()).collect()
+        let address = |member: &KnownNode| match &self.own {
+            Some((node, peer_addr)) if *node == member.node => Some(peer_addr.clone()),
+            Some(_) | None => self.peer_addr(member.node),
+        };
+        members.filter_map(address).collect()
+    }
+
+    /// Records the address that a known node has announced on `link`; returns whether its address has changed.
+    pub(crate) fn announce(&self, node: u32, peer_addr: String, link: &Arc<Link>) -> bool {
+        let Some(before) = self.peer_addr(node) else {
+            return false;
+        };
+        let has_changed = before != peer_addr;
+        if has_changed {
+            tracing::info!(
+                node,
+                from = before,
+                to = peer_addr,
+                "a node has announced a new peer address"
+            );
+        }
+        let is_in_map = self.addresses.load().get(&node) == Some(&peer_addr);
+        let announcement = Announcement {
+            peer_addr,
+            link: Arc::downgrade(link),
+        };
+        self.announcements.rcu(|announcements| {
+            let mut announcements = HashMap::clone(announcements);
+            match is_in_map {
+                true => announcements.remove(&node),
+                false => announcements.insert(node, announcement.clone()),
+            };
+            announcements
+        });
+        has_changed
+    }
+
+    /// Drops the announcements that the map has confirmed, so that later maps decide again.
+    fn drop_confirmed(&self) {
+        let addresses = self.addresses.load();
+        self.announcements.rcu(|announcements| {
+            let mut announcements = HashMap::clone(announcements);
+            announcements
+                .retain(|node, announced| addresses.get(node) != Some(&announced.peer_addr));
+            announcements
+        });
     }
 
     /// Takes over what each new map says.
@@ -84,6 +157,7 @@ impl AddressBook {
                     addresses.insert(node.id.0, node.peer_address.clone());
                 }
                 self.addresses.store(Arc::new(addresses));
+                self.drop_confirmed();
                 if let Err(error) = self.keep(&map) {
                     tracing::warn!(%error, "the addresses of the nodes cannot be kept");
                 }
@@ -117,6 +191,9 @@ impl AddressBook {
 
 impl Directory for AddressBook {
     fn peer_addr(&self, node: u32) -> Option<String> {
-        self.addresses.load().get(&node).cloned()
+        match self.announcements.load().get(&node) {
+            Some(announced) if announced.is_current() => Some(announced.peer_addr.clone()),
+            Some(_) | None => self.addresses.load().get(&node).cloned(),
+        }
     }
 }

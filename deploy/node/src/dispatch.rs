@@ -5,14 +5,22 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use caucus_api::PlacementResponseBody;
 use caucus_api::placement::error::Code;
-use caucus_api::placement::{Error, Response};
+use caucus_api::placement::{Error, Register, Response};
 use caucus_client::PlacementClient;
 use caucus_peer::{Frame, Handler, Link, Peers, Service};
 use caucus_raft::Inbox;
 use caucus_shard::Server;
 use prost::Message;
 
+use crate::directory::AddressBook;
 use crate::own_placement::OwnPlacement;
+
+/// A request to the placement group, decoded only if it is a registration.
+#[derive(Clone, PartialEq, Message)]
+struct RegistrationRequest {
+    #[prost(message, optional, tag = "1")]
+    register: Option<Register>,
+}
 
 /// Knows which part takes which service. Parts come as they start; until then their frames are not
 /// answered, and the askers ask again.
@@ -22,6 +30,7 @@ pub(crate) struct Dispatch {
     client: PlacementClient,
     shard: OnceLock<Arc<Server>>,
     placement: Arc<OwnPlacement>,
+    book: Arc<AddressBook>,
 }
 
 impl Dispatch {
@@ -30,6 +39,7 @@ impl Dispatch {
         peers: Arc<Peers>,
         client: PlacementClient,
         placement: Arc<OwnPlacement>,
+        book: Arc<AddressBook>,
     ) -> Dispatch {
         Dispatch {
             raft,
@@ -37,6 +47,7 @@ impl Dispatch {
             client,
             shard: OnceLock::new(),
             placement,
+            book,
         }
     }
 
@@ -46,6 +57,23 @@ impl Dispatch {
 }
 
 impl Dispatch {
+    /// Learns the address of a member from its registration request. When a majority has moved, the placement group needs
+    /// these addresses to elect the leader that commits the registrations.
+    fn learn_address(&self, link: &Arc<Link>, frame: &Frame) {
+        let request = RegistrationRequest::decode(&frame.body[..]);
+        let Some(register) = request.ok().and_then(|request| request.register) else {
+            return;
+        };
+        // A node that has lost its data directory does not know the cluster ID, and is no longer the node that it names.
+        let is_member = link.hello().is_some_and(|hello| {
+            !hello.cluster_id.is_empty() && hello.cluster_id == self.peers.cluster_id()
+        });
+        if is_member && self.book.announce(register.node, register.peer_addr, link) {
+            let addresses = self.book.placement();
+            self.client.learn(addresses.iter().map(String::as_str));
+        }
+    }
+
     /// A node without a replica of the placement group knows where there are some: any node of a cluster
     /// will do as the seed of one that joins.
     fn point_to_placement(&self, link: &Arc<Link>, question: &Frame) {
@@ -74,6 +102,11 @@ impl Handler for Dispatch {
 
     fn frame(&self, link: &Arc<Link>, frame: Frame) {
         match Service::from_number(frame.service) {
+            // A registered node proves that the placement group has committed entries, even if it does not hold the replica
+            // in question: it may have replaced that member at its address. The empty answer means "not blank".
+            Some(Service::RaftBlank) if !self.peers.cluster_id().is_empty() => {
+                let _ = link.send_now(frame.reply(Bytes::new()));
+            }
             Some(
                 Service::RaftAppend
                 | Service::RaftVote
@@ -88,10 +121,13 @@ impl Handler for Dispatch {
                 // The sender takes a closed link for what it is: a node that isn't there.
                 None => link.close(),
             },
-            Some(Service::Placement) => match &*self.placement.now() {
-                Some(placement) => placement.frame(link, frame),
-                None => self.point_to_placement(link, &frame),
-            },
+            Some(Service::Placement) => {
+                self.learn_address(link, &frame);
+                match &*self.placement.now() {
+                    Some(placement) => placement.frame(link, frame),
+                    None => self.point_to_placement(link, &frame),
+                }
+            }
             Some(Service::Hello) | None => {
                 tracing::warn!(service = frame.service, "a frame of an unknown service");
                 link.close();

@@ -45,6 +45,8 @@ pub struct Settings {
     pub cluster_name: String,
     /// The number of the node; none if the cluster assigns it.
     pub node: Option<NonZeroU32>,
+    /// Whether a node that has never registered requests a new number when the cluster refuses `node`.
+    pub rejoin_after_data_loss: bool,
     /// The node's roles.
     pub roles: Roles,
     /// The address for other nodes, `host:port`.

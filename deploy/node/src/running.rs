@@ -105,7 +105,7 @@ impl Node {
         if let Some(id) = parts.cluster_id {
             peers.set_cluster_id(id);
         }
-        let book = AddressBook::open(&settings.voters, engine.clone());
+        let book = AddressBook::open(&settings, engine.clone());
         let book = Arc::new(book.map_err(HostError::from)?);
         let host = Host::open(HostParts {
             engine: engine.clone(),
@@ -124,6 +124,7 @@ impl Node {
             peers.clone(),
             client.clone(),
             placement.clone(),
+            book.clone(),
         );
         let dispatch = Arc::new(dispatch);
         let tasks = TaskTracker::new();
@@ -337,7 +338,9 @@ async fn take_place(
     let Some(admitted) = shutdown.run_until_cancelled(admitted).await else {
         return Ok(None);
     };
-    admitted?;
+    if !admitted? {
+        return Ok(None);
+    }
     let started = placement::start(settings, surroundings, replica, host, shutdown);
     match started.await {
         // The others go on without it, and so do the data groups here.

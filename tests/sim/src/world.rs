@@ -190,6 +190,7 @@ fn settings(plan: &Plan, id: HostId) -> Settings {
     Settings {
         cluster_name: "sim".to_owned(),
         node: number,
+        rejoin_after_data_loss: false,
         roles: Roles {
             shard: is_node,
             router: !is_node,

@@ -2,6 +2,7 @@
 
 mod manifests;
 mod package;
+mod pods;
 mod supervisor;
 
 use std::path::{Path, PathBuf};

@@ -1,10 +1,9 @@
 //! What `docker compose` and Kubernetes are told. `tests/bench/lint` compares its form with their schemas; here is what they
 //! can't know.
 
-use std::path::Path;
 use std::process::Command;
 
-use caucus_tests::process::{command, command_of, finish, shipped};
+use caucus_tests::process::{command, finish};
 use serde_json::Value;
 
 use super::{are_here, deployed, plain, text};
@@ -92,37 +91,62 @@ fn value(variable: &Value, pod: u32, before: &[(String, String)]) -> String {
     }
 }
 
-/// The number that a pod gives its node, 0 if the cluster is to give one.
-fn number(pod: u32, cluster_is_there: bool, data: &Path) -> i64 {
-    let set = read("kubernetes/statefulset.yaml");
-    let container = &set["spec"]["template"]["spec"]["containers"][0];
-    let script = word(&container["command"][2]);
-    let script = script.replace("caucus ready", &cluster_is_there.to_string());
-    let checked = script.replace("exec caucus server", "exec \"$0\" config check");
-    assert_ne!(script, checked);
+fn container() -> Value {
+    read("kubernetes/statefulset.yaml")["spec"]["template"]["spec"]["containers"][0].take()
+}
+
+/// The environment that the StatefulSet gives a pod.
+pub(super) fn pod_environment(pod: u32) -> Vec<(String, String)> {
     let mut variables: Vec<(String, String)> = Vec::new();
-    for variable in items(&container["env"]) {
+    for variable in items(&container()["env"]) {
         let value = value(variable, pod, &variables);
         variables.push((word(&variable["name"]).to_owned(), value));
     }
-    let mut shell = command_of("sh".as_ref(), &[], &["-c", &checked]);
-    shell.arg(shipped()).envs(variables);
-    let config = finish(shell.env("CAUCUS_NODE_DATA_DIR", data)).succeeds();
-    let config: toml::Table = config.parse().expect("it is TOML");
-    config["node"]["id"].as_integer().expect("a number")
+    variables
+}
+
+fn pod_config(pod: u32) -> toml::Table {
+    let checked = finish(command("config check").envs(pod_environment(pod)));
+    assert_eq!(checked.stderr, "");
+    checked.succeeds().parse().expect("it is TOML")
 }
 
 #[test]
-fn pods_begin_a_cluster_or_join_it() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let none = dir.path().join("none");
-    for pod in 1..=3 {
-        assert_eq!(number(pod, false, &none), i64::from(pod));
-        assert_eq!(number(pod, true, &none), 0);
+fn pods_request_their_index_as_node_id_without_a_shell() {
+    assert_eq!(container()["command"], Value::Null);
+    for pod in 1..=4 {
+        assert_eq!(pod_config(pod)["node"]["id"].as_integer(), Some(pod.into()));
     }
-    assert_eq!(number(4, false, &none), 0);
-    std::fs::write(dir.path().join("IDENTITY"), "").expect("it can be written");
-    assert_eq!(number(1, false, dir.path()), 0);
+}
+
+/// The kubelet has no client certificate, so it cannot probe a client port with mutual TLS.
+#[test]
+fn probes_use_the_plain_probe_port() {
+    let (container, config) = (container(), pod_config(1));
+    for (probe, path) in [("readinessProbe", "/readyz"), ("livenessProbe", "/livez")] {
+        let request = &container[probe]["httpGet"];
+        assert_eq!(request["path"], path);
+        let mut ports = items(&container["ports"]).into_iter();
+        let port = ports.find(|port| port["name"] == request["port"]);
+        let address = format!("0.0.0.0:{}", port.expect("a named port")["containerPort"]);
+        assert_eq!(config["listen"]["probes"].as_str(), Some(&address[..]));
+    }
+}
+
+/// The S3 client does not start without root certificates.
+#[test]
+fn the_image_and_the_package_install_root_certificates() {
+    for (file, start) in [
+        ("docker/Dockerfile", "RUN apt-get"),
+        ("debian/control", "Depends:"),
+    ] {
+        let text = text(&deployed(file));
+        let line = text.lines().rfind(|line| line.starts_with(start));
+        assert!(
+            line.is_some_and(|line| line.contains(" ca-certificates")),
+            "{file}"
+        );
+    }
 }
 
 #[test]

@@ -101,3 +101,15 @@ fn the_unit_is_one_that_systemd_understands() {
     let verified = finish(verify.arg(&file));
     assert_eq!((verified.code, &verified.stderr[..]), (Some(0), ""));
 }
+
+/// `ProtectSystem=strict` makes every other directory read-only.
+#[test]
+fn the_unit_allows_an_audit_log_and_reads_credentials() {
+    let unit = text(&deployed("systemd/caucus.service"));
+    for setting in [
+        "LogsDirectory=caucus",
+        "EnvironmentFile=-/etc/caucus/environment",
+    ] {
+        assert!(unit.lines().any(|line| line == setting), "{setting}");
+    }
+}

@@ -1,0 +1,172 @@
+//! Nodes with the environment of the StatefulSet's pods, on loopback: lost volumes and changed addresses.
+
+use std::path::PathBuf;
+
+use caucus_tests::http::Client;
+use caucus_tests::process::{Process, command};
+use caucus_tests::wait::{LIMIT, wait_for, wait_until};
+use caucus_tests::{kv, ports};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::is_ready;
+use super::manifests::pod_environment;
+
+const PODS: [u16; 3] = [1, 2, 3];
+const KEY: &str = "/kept/key";
+
+struct Pods {
+    running: [Option<Process>; 3],
+    /// The client port of pod 1.
+    base: u16,
+    // Dropped after the processes.
+    dir: TempDir,
+}
+
+impl Pods {
+    /// Starts a new cluster and writes [`KEY`].
+    fn create() -> Pods {
+        let mut pods = Pods {
+            running: [None, None, None],
+            base: ports::free_base(3),
+            dir: tempfile::tempdir().expect("a temporary directory"),
+        };
+        pods.start_all();
+        pods.await_members(&[1, 2, 3]);
+        kv::put(&mut pods.client(1), KEY, &json!("kept"));
+        pods
+    }
+
+    fn port(&self, pod: u16) -> u16 {
+        self.base + 10 * (pod - 1)
+    }
+
+    fn client(&self, pod: u16) -> Client {
+        Client::new(&format!("127.0.0.1:{}", self.port(pod)))
+    }
+
+    fn volume(&self, pod: u16) -> PathBuf {
+        self.dir.path().join(format!("data-caucus-{pod}"))
+    }
+
+    /// Replaces the manifest's addresses by loopback addresses.
+    fn on_loopback(&self, pod: u16, mut value: String) -> String {
+        let address = |pod, offset| format!("127.0.0.1:{}", self.port(pod) + offset);
+        for offset in 0..3 {
+            value = value.replace(&format!("0.0.0.0:740{offset}"), &address(pod, offset));
+        }
+        for pod in PODS {
+            let name = format!("caucus-{pod}.caucus-nodes");
+            value = value.replace(&format!("{name}:7401"), &address(pod, 1));
+            value = value.replace(&format!("{name}.default.svc:7400"), &address(pod, 0));
+        }
+        let is_local = !value.contains("caucus-nodes") && !value.contains("0.0.0.0");
+        assert!(is_local, "{value} is not on loopback");
+        value
+    }
+
+    fn spawn(&self, pod: u16, flags: &str) -> Process {
+        let mut server = command(&format!("server --set node.threads=1 {flags}"));
+        for (name, value) in pod_environment(pod.into()) {
+            server.env(name, self.on_loopback(pod, value));
+        }
+        server.env("CAUCUS_NODE_DATA_DIR", self.volume(pod));
+        Process::start_nodes(server, self.dir.path(), &format!("caucus-{pod}"))
+    }
+
+    fn start(&mut self, pod: u16) {
+        self.running[usize::from(pod) - 1] = Some(self.spawn(pod, ""));
+    }
+
+    fn kill(&mut self, pod: u16) {
+        self.running[usize::from(pod) - 1] = None;
+    }
+
+    fn start_all(&mut self) {
+        PODS.into_iter().for_each(|pod| self.start(pod));
+        self.await_ready();
+    }
+
+    fn await_ready(&self) {
+        for pod in PODS {
+            wait_until("a pod to be ready", LIMIT, || is_ready(self.port(pod)));
+        }
+    }
+
+    /// Waits until the cluster consists of exactly these nodes, each with a replica of every group.
+    fn await_members(&self, expected: &[u64]) {
+        wait_for("the expected nodes to hold all replicas", LIMIT, || {
+            let answer = self.client(1).request("GET", "/v1/cluster", &[], b"").ok();
+            let cluster = answer.filter(|answer| answer.status == 200)?.json();
+            let (nodes, groups) = (cluster["nodes"].as_array()?, cluster["groups"].as_array()?);
+            let is_full =
+                |node: &Value| node["replicas"] == groups.len() && node["in_placement"] == true;
+            let numbers = nodes.iter().filter_map(|node| node["node"].as_u64());
+            let is_settled = cluster["status"] == "healthy" && nodes.iter().all(is_full);
+            (is_settled && numbers.eq(expected.iter().copied())).then_some(())
+        });
+    }
+
+    fn lose_volume(&mut self, pod: u16) {
+        self.kill(pod);
+        std::fs::remove_dir_all(self.volume(pod)).expect("the volume is unused");
+    }
+
+    fn change_all_addresses(&mut self) {
+        let base = ports::free_base(3);
+        self.running = [None, None, None];
+        self.base = base;
+        self.start_all();
+    }
+
+    fn assert_serves(&self) {
+        for pod in PODS {
+            let found = kv::get(&mut self.client(pod), KEY).expect("the write was acknowledged");
+            assert_eq!(found["value"], "kept");
+        }
+    }
+}
+
+impl Drop for Pods {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            for process in self.running.iter().flatten() {
+                eprintln!("{}", process.stderr());
+            }
+        }
+    }
+}
+
+#[test]
+fn a_cluster_starts_after_all_addresses_have_changed() {
+    let mut pods = Pods::create();
+    pods.change_all_addresses();
+    pods.assert_serves();
+    pods.await_members(&[1, 2, 3]);
+}
+
+/// `balance.dead_after_seconds` keeps its default of ten minutes, far above the test's deadlines.
+#[test]
+fn pods_that_lose_their_volumes_in_turn_replace_their_nodes() {
+    let mut pods = Pods::create();
+    pods.lose_volume(2);
+    // Without the option the node is refused, and leaves an identity with the refused number.
+    let mut refused = pods.spawn(2, "--set cluster.rejoin_after_data_loss=false");
+    assert_eq!(refused.wait(LIMIT), Some(2), "{}", refused.stderr());
+    pods.start(2);
+    pods.await_members(&[1, 3, 4]);
+
+    pods.lose_volume(3);
+    pods.start(3);
+    pods.await_members(&[1, 4, 5]);
+
+    // Neither of the other pods holds its original replica any more, which must not look like a new cluster.
+    pods.lose_volume(1);
+    pods.start(1);
+    pods.await_members(&[4, 5, 6]);
+
+    // The nodes keep their new numbers, and find each other although `initial_placement` names none of these numbers.
+    pods.change_all_addresses();
+    pods.assert_serves();
+    pods.await_members(&[4, 5, 6]);
+}
