@@ -28,6 +28,17 @@ pub(crate) enum Error {
     },
 }
 
+impl Error {
+    /// Whether the operator has to change something before another start can succeed.
+    pub(crate) fn is_setup(&self) -> bool {
+        match self {
+            Error::InUse { .. } => true,
+            // The network may assign the address later, for example during a boot.
+            Error::System { cause, .. } => cause.kind() != io::ErrorKind::AddrNotAvailable,
+        }
+    }
+}
+
 /// Listens on the address that `field` of the configuration gives.
 pub(crate) async fn listen(field: &'static str, address: SocketAddr) -> Result<TcpListener, Error> {
     match TcpListener::bind(address).await {

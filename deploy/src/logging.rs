@@ -6,9 +6,16 @@ use tracing_subscriber::EnvFilter;
 
 use crate::config::{Log, LogFormat};
 
-/// Installs the subscriber of a node's process; called once.
-pub(crate) fn start(log: &Log) {
-    let filter = EnvFilter::try_new(&log.filter).unwrap_or_else(|_| EnvFilter::new("info"));
+/// The target of warnings about the configuration. They pass any filter, because the filter may be their subject.
+const CONFIG_TARGET: &str = "caucus::config";
+
+/// Installs the subscriber of a node's process, and logs the warnings about its configuration; called once.
+pub(crate) fn start(log: &Log, warnings: &[String]) {
+    let filter = EnvFilter::try_new(log.normalized_filter());
+    let directive = format!("{CONFIG_TARGET}=warn").parse();
+    let filter = filter
+        .unwrap_or_else(|_| EnvFilter::new("info"))
+        .add_directive(directive.expect("a fixed directive"));
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
@@ -18,5 +25,8 @@ pub(crate) fn start(log: &Log) {
     match log.format {
         LogFormat::Text => lines.init(),
         LogFormat::Json => lines.json().init(),
+    }
+    for warning in warnings {
+        tracing::warn!(target: CONFIG_TARGET, "{warning}");
     }
 }

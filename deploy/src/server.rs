@@ -9,7 +9,7 @@ use rustix::process::{
 };
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::config::{self, Checked, Config, Layers};
+use crate::config::{self, Config, Layers};
 use crate::endpoints::listed;
 use crate::fatal::Fatal;
 use crate::node::supervisor;
@@ -99,7 +99,7 @@ pub(crate) fn run(args: Args) -> Result<(), Fatal> {
     if let Some(parent) = args.parent {
         end_with(parent)?;
     }
-    serve(layers(args.config)?.check()?)
+    serve(layers(args.config)?)
 }
 
 /// Runs a node that has no number yet and finds the cluster through others.
@@ -109,10 +109,10 @@ pub(crate) fn join(args: JoinArgs) -> Result<(), Fatal> {
     }
     let seeds = listed(&args.seed).join(",");
     let layers = layers(args.config)?
-        .set("node.id", "0", "join")?
-        .set("node.roles", "router,shard,placement", "join")?
+        .force("node.id", "0", "caucus join")?
+        .force("node.roles", "router,shard,placement", "caucus join")?
         .set("cluster.seeds", &seeds, "--seed")?;
-    serve(layers.check()?)
+    serve(layers)
 }
 
 /// Prints the reference.
@@ -122,7 +122,11 @@ pub(crate) fn reference() -> Result<(), Fatal> {
 
 /// Prints what a server would run with.
 pub(crate) fn check(args: ConfigArgs) -> Result<(), Fatal> {
-    print_bytes(layers(args)?.check()?.to_toml().as_bytes())
+    let (config, warnings) = layers(args)?.check_with_warnings()?;
+    for warning in warnings {
+        eprintln!("warning: {warning}");
+    }
+    print_bytes(config.to_toml().as_bytes())
 }
 
 fn layers(args: ConfigArgs) -> Result<Layers, config::Error> {
@@ -169,8 +173,9 @@ fn raise_file_limit(connections_max: usize) {
     }
 }
 
-fn serve(config: Checked) -> Result<(), Fatal> {
-    logging::start(&config.log);
+fn serve(layers: Layers) -> Result<(), Fatal> {
+    let (config, warnings) = layers.check_with_warnings()?;
+    logging::start(&config.log, &warnings);
     crate::allow_huge_pages(config.node.huge_pages);
     raise_file_limit(config.http.connections_max);
     let mut runtime = tokio::runtime::Builder::new_multi_thread();

@@ -1,10 +1,13 @@
 //! Nodes that start, refuse to start, and end.
 
+use std::ffi::OsStr;
 use std::net::TcpListener;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
-use caucus_tests::process::{command, finish, is_alive, run};
+use caucus_tests::process::{Process, command, feed, finish, is_alive, run};
 use caucus_tests::wait::wait_until;
 use caucus_tests::{Cluster, Options, kv, ports};
 use rustix::process::Signal;
@@ -90,6 +93,127 @@ fn a_port_in_use_is_named() {
     }
 }
 
+/// systemd restarts a node after exit code 1, but not after 2.
+#[test]
+fn an_address_that_is_not_assigned_yet_is_a_transient_failure() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = write_config(dir.path(), ports::free_base(1), "");
+    // Reserved for documentation, so no interface has it. The node only tries to bind it.
+    let address = "192.0.2.1:7400";
+    let server = command(&["server", "--config", &config, "--listen-client", address]);
+    let mut node = Process::start_nodes(server, dir.path(), "node");
+    assert_eq!(node.wait(STOP_LIMIT), Some(1), "{}", node.stderr());
+    assert!(node.stderr().contains(address), "{}", node.stderr());
+}
+
+/// `caucus config check` for node 1, with further flags.
+fn check(flags: &[&str]) -> Command {
+    command(&[&["config", "check", "--set", "node.id=1"], flags].concat())
+}
+
+#[test]
+fn values_with_another_meaning_are_refused() {
+    for (assignment, words) in [
+        ("log.filter=warning", "`warning` is not a level"),
+        ("log.filter=info,verbose", "`verbose` is not a level"),
+        ("log.filter=info openraft", "is not a level"),
+        ("listen.zookeeper=localhost:2181", "listen.zookeeper"),
+        ("listen.zookeeper=2181", "listen.zookeeper"),
+        ("listen.advertise_client=http://a:7400", "without a scheme"),
+        ("cluster.seeds=a:7401 b:7401", "is not host:port"),
+        ("bakup.to=x", "did you mean `backup`"),
+    ] {
+        finish(&mut check(&["--set", assignment])).fails(2, &[words]);
+    }
+    let mut latin1 = check(&[]);
+    latin1.env("CAUCUS_NODE_DATA_DIR", OsStr::from_bytes(b"/z\xfcrich"));
+    finish(&mut latin1).fails(2, &["CAUCUS_NODE_DATA_DIR", "not UTF-8"]);
+    for filter in [
+        "WARN",
+        "info, openraft=warn",
+        "info,caucus_raft",
+        "[a{b}]=debug",
+    ] {
+        let checked = finish(&mut check(&["--log", filter]));
+        assert_eq!((checked.code, &checked.stderr[..]), (Some(0), ""));
+    }
+}
+
+#[test]
+fn a_seed_with_a_scheme_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut join = command("join --seed http://127.0.0.1:7401 --data-dir");
+    join.arg(dir.path().join("data"));
+    let mut node = Process::start_nodes(join, dir.path(), "node");
+    assert_eq!(node.wait(STOP_LIMIT), Some(2), "{}", node.stderr());
+    assert!(node.stderr().contains("host:port"), "{}", node.stderr());
+}
+
+#[test]
+fn settings_without_the_intended_effect_cause_a_warning() {
+    for (name, value, words) in [
+        (
+            "CAUCUS_DATA_DIR",
+            "/data",
+            "did you mean CAUCUS_NODE_DATA_DIR",
+        ),
+        (
+            "CAUCUS_CLUTSER_NAME",
+            "a",
+            "did you mean CAUCUS_CLUSTER_NAME",
+        ),
+        ("CAUCUS_LOG", "debug", "did you mean CAUCUS_LOG_FILTER"),
+        ("CAUCUS_HTTP_PORT", "8080", "is ignored"),
+        (
+            "CAUCUS_LOG_FILTER",
+            "caucus-raft=info",
+            "not a known module",
+        ),
+        ("CAUCUS_NODE_DATA_DIR", "~/data", "not expanded"),
+        ("CAUCUS_LISTEN_ADVERTISE_CLIENT", "0.0.0.0:7400", "wildcard"),
+        ("CAUCUS_TLS_PEER_CERT", "node.crt", "not encrypted"),
+        ("CAUCUS_HTTP_BODY_TIMEOUT_MS", "0", "does not disable"),
+    ] {
+        finish(check(&[]).env(name, value)).says(0, &["warning: ", words]);
+    }
+}
+
+#[test]
+fn a_node_logs_configuration_warnings_whatever_its_filter() {
+    let dir = tempfile::tempdir().unwrap();
+    let port = ports::free_base(2);
+    let config = write_config(dir.path(), port, "");
+    let seed = format!("127.0.0.1:{}", port + 11);
+    let mut join = command(&["join", "--seed", &seed, "--config", &config]);
+    join.args(["--log", "off", "--set", "node.roles=router"]);
+    join.env("CAUCUS_DATA_DIR", "secret");
+    let node = Process::start_nodes(join, dir.path(), "node");
+    wait_until("the warnings", STOP_LIMIT, || {
+        let log = node.stderr();
+        log.contains("CAUCUS_DATA_DIR") && log.contains("node.roles: `caucus join` ignores")
+    });
+    assert!(!node.stderr().contains("secret"), "{}", node.stderr());
+}
+
+#[test]
+fn variables_of_kubernetes_services_and_of_clients_are_ignored_silently() {
+    let mut command = check(&[]);
+    for service in ["CAUCUS", "CAUCUS_ETCD_CLIENT", "CAUCUS_HTTP", "CAUCUS_UI"] {
+        for (suffix, value) in [
+            ("SERVICE_HOST", "10.0.0.1"),
+            ("SERVICE_PORT", "7400"),
+            ("SERVICE_PORT_CLIENT", "7400"),
+            ("PORT", "tcp://10.0.0.1:7400"),
+            ("PORT_7400_TCP", "tcp://10.0.0.1:7400"),
+            ("PORT_7400_TCP_ADDR", "10.0.0.1"),
+        ] {
+            command.env(format!("{service}_{suffix}"), value);
+        }
+    }
+    let checked = finish(command.env("CAUCUS_USER", "ann"));
+    assert_eq!((checked.code, &checked.stderr[..]), (Some(0), ""));
+}
+
 #[test]
 fn another_clusters_data_is_refused() {
     let (dir, config) = with_identity("\"cluster_name\": \"elsewhere\"");
@@ -172,6 +296,32 @@ fn dev_passes_on_why_a_node_cannot_start() {
     );
     let last = refused.stderr.lines().last().expect("a last line");
     assert!(last.contains("node 2") && last.contains(&address), "{last}");
+}
+
+#[test]
+fn an_import_of_indented_json_stops_at_the_first_line() {
+    let endpoint = format!("127.0.0.1:{}", ports::free_base(1));
+    for input in [
+        "\n[\n  {\"key\": \"a\", \"value\": 1},\n  {\"key\": \"b\", \"value\": 2}\n]\n",
+        "{\n  \"key\": \"a\",\n  \"value\": 1\n}\n",
+    ] {
+        let mut import = command(&[
+            "kv",
+            "import",
+            "-",
+            "--patience",
+            "0",
+            "--endpoints",
+            &endpoint,
+        ]);
+        let refused = feed(&mut import, input.as_bytes());
+        refused.says(1, &["jq -c", "imported 0 keys", "multi-line JSON"]);
+        let named = refused
+            .stderr
+            .lines()
+            .filter(|line| line.starts_with("line "));
+        assert_eq!(named.count(), 1, "{}", refused.stderr);
+    }
 }
 
 #[test]

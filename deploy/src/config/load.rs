@@ -1,9 +1,12 @@
 //! Laying the sources of a configuration over each other.
 
+mod environment;
+
 use std::path::Path;
 
 use toml::{Table, Value};
 
+use self::environment::Meaning;
 use super::{Checked, Config, REFERENCE};
 use crate::text;
 
@@ -53,6 +56,8 @@ pub(crate) enum Error {
 #[derive(Debug)]
 pub(crate) struct Layers {
     merged: Table,
+    /// One line for each input that has no effect.
+    warnings: Vec<String>,
 }
 
 impl Layers {
@@ -62,6 +67,7 @@ impl Layers {
             merged: REFERENCE
                 .parse()
                 .expect("the reference configuration is tested"),
+            warnings: Vec::new(),
         }
     }
 
@@ -69,6 +75,7 @@ impl Layers {
     pub(crate) fn of(config: Config) -> Self {
         Layers {
             merged: Table::try_from(config).expect("every field has a TOML form"),
+            warnings: Vec::new(),
         }
     }
 
@@ -90,28 +97,46 @@ impl Layers {
         self.over(table, &source_name)
     }
 
-    /// Lays `CAUCUS_<SECTION>_<FIELD>` variables over what is there. Other variables with the prefix
-    /// belong to somebody else: `CAUCUS_ENDPOINTS`, or those that Kubernetes sets for a service.
+    /// Lays `CAUCUS_<SECTION>_<FIELD>` variables over what is there. Other variables with the prefix cause a warning,
+    /// unless they belong to the command line (`CAUCUS_ENDPOINTS`) or Kubernetes sets them for a Service.
     pub(crate) fn environment(
         mut self,
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, Error> {
         for (name, text) in variables {
-            let Some(rest) = name.strip_prefix("CAUCUS_") else {
-                continue;
-            };
-            let lower = rest.to_ascii_lowercase();
-            let Some((section, field)) = lower.split_once('_') else {
-                continue;
-            };
-            let of_kubernetes = field.starts_with("service_") || field.starts_with("port");
-            if !self.merged.contains_key(section) || of_kubernetes {
-                continue;
+            match environment::meaning(&name, &text, &self.merged) {
+                Meaning::Field(field) => {
+                    self = self.set(&field, &text, &format!("environment variable {name}"))?;
+                }
+                Meaning::Ignored(warning) => self.warnings.push(warning),
+                Meaning::Foreign => {}
             }
-            let source_name = format!("environment variable {name}");
-            self = self.set(&format!("{section}.{field}"), &text, &source_name)?;
         }
         Ok(self)
+    }
+
+    /// Sets a field that a command determines, with a warning if an earlier layer has configured another value.
+    pub(crate) fn force(self, field: &str, text: &str, command: &str) -> Result<Self, Error> {
+        let value = |layers: &Layers| {
+            let (section, name) = field.split_once('.')?;
+            layers.merged.get(section)?.get(name).cloned()
+        };
+        let before = value(&self);
+        let mut layers = self.set(field, text, command)?;
+        if before != value(&layers) {
+            layers.warnings.push(format!(
+                "{field}: `{command}` ignores the configured value and uses `{text}`; `caucus server` with cluster.seeds applies it"
+            ));
+        }
+        Ok(layers)
+    }
+
+    /// The checked configuration, and warnings about inputs that have no effect or a surprising one.
+    pub(crate) fn check_with_warnings(mut self) -> Result<(Checked, Vec<String>), Error> {
+        let mut warnings = std::mem::take(&mut self.warnings);
+        let checked = self.check()?;
+        warnings.extend(checked.warnings());
+        Ok((checked, warnings))
     }
 
     /// Lays one `section.field=value` over what is there.
@@ -158,7 +183,7 @@ impl Layers {
             let Some(Value::Table(known)) = self.merged.get_mut(&section) else {
                 return Err(Error::Unknown {
                     source_name: source_name.to_owned(),
-                    hint: hint(&section, REFERENCE_SECTIONS.iter().copied()),
+                    hint: hint(&section, self.merged.keys().map(String::as_str)),
                     field: section,
                 });
             };
@@ -192,20 +217,6 @@ impl Layers {
     }
 }
 
-const REFERENCE_SECTIONS: [&str; 11] = [
-    "node",
-    "listen",
-    "cluster",
-    "raft",
-    "storage",
-    "http",
-    "history",
-    "idempotency",
-    "etcd",
-    "log",
-    "traces",
-];
-
 impl Config {
     fn try_from_table(table: &Table) -> Result<Config, String> {
         table
@@ -221,11 +232,20 @@ pub(crate) fn surroundings(file: Option<&Path>) -> Result<Layers, Error> {
         Some(path) => Layers::reference().file(path)?,
         None => Layers::reference(),
     };
-    layers.environment(
-        std::env::vars_os().filter_map(|(name, value)| {
-            Some((name.into_string().ok()?, value.into_string().ok()?))
-        }),
-    )
+    let mut variables = Vec::new();
+    for (name, value) in std::env::vars_os() {
+        let name = name.to_string_lossy().into_owned();
+        let text = value.to_string_lossy().into_owned();
+        let meaning = environment::meaning(&name, &text, &layers.merged);
+        if value.to_str().is_none() && matches!(meaning, Meaning::Field(_)) {
+            return Err(Error::Syntax {
+                source_name: format!("environment variable {name}"),
+                message: "the value is not UTF-8".to_owned(),
+            });
+        }
+        variables.push((name, text));
+    }
+    layers.environment(variables)
 }
 
 fn read_value(text: &str, current: Option<&Value>) -> Value {

@@ -1,5 +1,8 @@
 //! Checks of values, alone and together.
 
+mod log_filter;
+mod warnings;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
@@ -31,9 +34,7 @@ impl Config {
         let liveness = self.balance.liveness().validate();
         liveness.map_err(|error| format!("balance.dead_after_seconds: {error}"))?;
         self.balance.work()?;
-        if tracing_subscriber::EnvFilter::try_new(&self.log.filter).is_err() {
-            return Err(format!("log.filter: cannot read `{}`", self.log.filter));
-        }
+        self.log.validate()?;
         self.traces.validate()?;
         self.backup.validate()?;
         self.zookeeper.validate()?;
@@ -200,6 +201,13 @@ impl Listen {
     fn validate(&self) -> Result<(), String> {
         if self.client == self.peer {
             return Err("listen.peer: the same as listen.client".to_owned());
+        }
+        let zookeeper = self.zookeeper.parse::<SocketAddr>();
+        if !self.zookeeper.is_empty() && !zookeeper.is_ok_and(|address| address.port() != 0) {
+            return Err(format!(
+                "listen.zookeeper: `{}` is not an IP address with a port, such as 0.0.0.0:2181",
+                self.zookeeper
+            ));
         }
         advertised("client", self.client, &self.advertise_client)?;
         advertised("peer", self.peer, &self.advertise_peer)
@@ -376,10 +384,18 @@ fn within<T: PartialOrd + std::fmt::Display>(
 }
 
 fn host_port(field: &str, address: &str) -> Result<(), String> {
+    if address.contains("://") {
+        return Err(format!(
+            "{field}: `{address}` is a URL; write host:port without a scheme"
+        ));
+    }
+    let is_host = |host: &str| {
+        !host.is_empty() && !host.contains(|c: char| c.is_whitespace() || "/@,;=".contains(c))
+    };
     let parts = address.rsplit_once(':');
     let port = parts.and_then(|(_, port)| port.parse::<u16>().ok());
     match parts {
-        Some((host, _)) if !host.is_empty() && port.is_some_and(|port| port > 0) => Ok(()),
+        Some((host, _)) if is_host(host) && port.is_some_and(|port| port > 0) => Ok(()),
         _ => Err(format!("{field}: `{address}` is not host:port")),
     }
 }

@@ -136,6 +136,8 @@ struct Import {
     chunk_bytes: usize,
     under_way: HashSet<String>,
     tasks: JoinSet<Outcome>,
+    /// Whether a line that is not empty has been read.
+    has_begun: bool,
     written: u64,
     failed: u64,
     retries: u64,
@@ -154,6 +156,7 @@ impl Import {
             chunk_bytes: 0,
             under_way: HashSet::new(),
             tasks: JoinSet::new(),
+            has_begun: false,
             written: 0,
             failed: 0,
             retries: 0,
@@ -186,6 +189,9 @@ impl Import {
         let text = text.trim_start_matches('\u{feff}').trim();
         if text.is_empty() {
             return;
+        }
+        if !std::mem::replace(&mut self.has_begun, true) && lines::opens_document(text) {
+            self.gave_up = Some("the input is multi-line JSON, not one object per line".to_owned());
         }
         let line = match lines::parse(number, text, &self.shape) {
             Ok(line) => line,

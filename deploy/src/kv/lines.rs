@@ -103,6 +103,13 @@ pub(super) fn parse(number: u64, text: &str, shape: &Shape) -> Result<Line, Stri
     line(number, item, &shape.prefix)
 }
 
+/// Whether the first line of the input opens a JSON document that continues on the next lines.
+pub(super) fn opens_document(text: &str) -> bool {
+    let is_incomplete =
+        || serde_json::from_str::<IgnoredAny>(text).is_err_and(|error| error.is_eof());
+    text == "{" || text.starts_with('[') && is_incomplete()
+}
+
 /// Files of JSON that aren't lines of it are the common mistake.
 fn no_object(text: &str, error: &serde_json::Error) -> String {
     if text.starts_with('[') {
