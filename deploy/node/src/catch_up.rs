@@ -52,15 +52,17 @@ impl CatchUp {
         let Some(this) = map.node(self.node).filter(|_| map.has_owners()) else {
             return false;
         };
-        // A node that took over the address of a lost one stands in for it: the groups lack a voter until it is replaced.
+        let groups = || map.groups().iter().chain([map.placement()]);
+        // A node that took over the address of a lost one stands in for it: the groups lack a voter until it is replaced. An
+        // empty node counts as the successor before the placement leader has recorded the replacement.
+        let is_empty = groups().all(|group| group.replica_on(this.id).is_none());
         let is_predecessor = |id: NodeId| {
-            let has_address = map
-                .node(id)
-                .is_some_and(|n| n.peer_address == this.peer_address);
-            has_address && id != this.id
+            let node = map.node(id).filter(|n| n.peer_address == this.peer_address);
+            let is_replaced = map.under_way().heirs.get(&id) == Some(&this.id);
+            node.is_some_and(|n| is_replaced || (is_empty && id < this.id && n.roles == this.roles))
         };
         let mut is_done = true;
-        for group in map.groups().iter().chain([map.placement()]) {
+        for group in groups() {
             is_done &= !group.replicas.iter().any(|r| is_predecessor(r.node));
             is_done &= self.has_caught_up(group);
         }

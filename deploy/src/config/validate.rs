@@ -1,5 +1,8 @@
 //! Checks of values, alone and together.
 
+mod log_filter;
+mod warnings;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
@@ -31,9 +34,7 @@ impl Config {
         let liveness = self.balance.liveness().validate();
         liveness.map_err(|error| format!("balance.dead_after_seconds: {error}"))?;
         self.balance.work()?;
-        if tracing_subscriber::EnvFilter::try_new(&self.log.filter).is_err() {
-            return Err(format!("log.filter: cannot read `{}`", self.log.filter));
-        }
+        self.log.validate()?;
         self.traces.validate()?;
         self.backup.validate()?;
         self.zookeeper.validate()?;
@@ -201,19 +202,12 @@ impl Listen {
         if self.client == self.peer {
             return Err("listen.peer: the same as listen.client".to_owned());
         }
-        for (field, address) in [("zookeeper", &self.zookeeper), ("probes", &self.probes)] {
-            match address.parse::<SocketAddr>() {
-                Ok(address) if address == self.client || address == self.peer => {
-                    return Err(format!(
-                        "listen.{field}: {address} is already the client or the peer address"
-                    ));
-                }
-                Err(_) if !address.is_empty() => {
-                    return Err(format!(
-                        "listen.{field}: `{address}` is not an IP address with a port"
-                    ));
-                }
-                Ok(_) | Err(_) => {}
+        for (field, text) in [("zookeeper", &self.zookeeper), ("probes", &self.probes)] {
+            let address = text.parse::<SocketAddr>().ok().filter(|a| a.port() != 0);
+            if address.is_none() && !text.is_empty() {
+                return Err(format!(
+                    "listen.{field}: `{text}` is not an IP address with a port, such as 0.0.0.0:2181"
+                ));
             }
         }
         advertised("client", self.client, &self.advertise_client)?;
@@ -391,10 +385,18 @@ fn within<T: PartialOrd + std::fmt::Display>(
 }
 
 fn host_port(field: &str, address: &str) -> Result<(), String> {
+    if address.contains("://") {
+        return Err(format!(
+            "{field}: `{address}` is a URL; write host:port without a scheme"
+        ));
+    }
+    let is_host = |host: &str| {
+        !host.is_empty() && !host.contains(|c: char| c.is_whitespace() || "/@,;=".contains(c))
+    };
     let parts = address.rsplit_once(':');
     let port = parts.and_then(|(_, port)| port.parse::<u16>().ok());
     match parts {
-        Some((host, _)) if !host.is_empty() && port.is_some_and(|port| port > 0) => Ok(()),
+        Some((host, _)) if is_host(host) && port.is_some_and(|port| port > 0) => Ok(()),
         _ => Err(format!("{field}: `{address}` is not host:port")),
     }
 }
