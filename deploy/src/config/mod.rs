@@ -151,6 +151,8 @@ pub(crate) struct Cluster {
     pub(crate) replication: u32,
     /// Peer addresses to ask when joining.
     pub(crate) seeds: Vec<String>,
+    /// Whether a node with a new data directory joins under a new number when the cluster refuses the configured one.
+    pub(crate) rejoin_after_data_loss: bool,
 }
 
 impl Cluster {

@@ -103,8 +103,8 @@ impl NodeError {
     pub(crate) fn is_setup(&self) -> bool {
         match self {
             NodeError::DataDir(error) => error.is_setup(),
-            NodeError::Listen(_)
-            | NodeError::Tls(_)
+            NodeError::Listen(error) => error.is_setup(),
+            NodeError::Tls(_)
             | NodeError::Audit { .. }
             | NodeError::Backup(_)
             | NodeError::Node(caucus_node::Error::Refused(_)) => true,
@@ -398,6 +398,7 @@ fn settings(config: &Checked, node: Option<NonZeroU32>) -> Settings {
     Settings {
         cluster_name: config.cluster.name.clone(),
         node,
+        rejoin_after_data_loss: config.cluster.rejoin_after_data_loss,
         roles: Roles {
             shard: config.has(Role::Shard),
             router: config.has(Role::Router),
