@@ -9,6 +9,8 @@ use super::{
 
 /// The pages before the buckets: two of meta, and that of free ones.
 const FIRST_PAGE: u64 = 3;
+/// bbolt panics when it rebalances a node whose parent has fewer children.
+const BRANCH_CHILDREN_MIN: usize = 2;
 
 /// Entries of a bucket, in the order of their keys. Values may be elsewhere until they are written.
 pub trait Entries {
@@ -122,37 +124,47 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// Puts elements into as few nodes as they fit in; one that is larger than a page has several.
-fn fill(count: usize, size: impl Fn(usize) -> usize, next: &mut u64) -> Vec<Node> {
-    let mut nodes = Vec::new();
+/// Puts elements into as few nodes as they fit in; a node that is larger than a page has several. Each node gets `at_least`
+/// elements, if there are that many.
+fn fill(count: usize, at_least: usize, size: impl Fn(usize) -> usize, next: &mut u64) -> Vec<Node> {
+    let size = |number| HEADER_BYTES + size(number);
+    // The first element of each node. An empty bucket has a page too.
+    let mut firsts = vec![0];
     let (mut first, mut bytes) = (0, HEADER_BYTES);
-    let mut close = |first: usize, end: usize, bytes: usize| {
-        let pages = bytes.div_ceil(PAGE_BYTES) as u64;
-        nodes.push(Node {
-            page: *next,
-            pages,
-            first,
-            count: end - first,
-        });
-        *next += pages;
-    };
     for number in 0..count {
-        let size = HEADER_BYTES + size(number);
-        if number > first && bytes + size > PAGE_BYTES {
-            close(first, number, bytes);
+        let size = size(number);
+        if number >= first + at_least && bytes + size > PAGE_BYTES {
+            firsts.push(number);
             (first, bytes) = (number, HEADER_BYTES);
         }
         bytes += size;
     }
-    // An empty bucket has a page too.
-    close(first, count, bytes);
-    nodes
+    // A last node that is too small takes elements from the one before it, or joins it.
+    if let [.., before, last] = firsts[..]
+        && count - last < at_least
+    {
+        firsts.pop();
+        firsts.extend(Some(count - at_least).filter(|first| first - before >= at_least));
+    }
+    let ends = firsts.iter().skip(1).chain([&count]);
+    let node = |(&first, &end): (&usize, &usize)| {
+        let bytes = HEADER_BYTES + (first..end).map(&size).sum::<usize>();
+        let (page, pages) = (*next, bytes.div_ceil(PAGE_BYTES) as u64);
+        *next += pages;
+        Node {
+            page,
+            pages,
+            first,
+            count: end - first,
+        }
+    };
+    firsts.iter().zip(ends).map(node).collect()
 }
 
 impl<'a> Tree<'a> {
     fn plan(entries: &'a dyn Entries, next: &mut u64) -> Tree<'a> {
         let size = |number| entries.key(number).len() + entries.value_bytes(number);
-        let leaves = fill(entries.count(), size, next);
+        let leaves = fill(entries.count(), 1, size, next);
         let mut tree = Tree {
             entries,
             leaves,
@@ -161,7 +173,7 @@ impl<'a> Tree<'a> {
         while tree.top().len() > 1 {
             let level = tree.branches.len();
             let size = |number| tree.first_key(level, number).len();
-            let branch = fill(tree.top().len(), size, next);
+            let branch = fill(tree.top().len(), BRANCH_CHILDREN_MIN, size, next);
             tree.branches.push(branch);
         }
         tree
@@ -288,5 +300,30 @@ impl Page {
         debug_assert!(out.len() <= bytes);
         out.resize(bytes, 0);
         out
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bolt::Database;
+
+    #[test]
+    fn every_branch_has_at_least_two_children() {
+        // A branch holds 123 of etcd's keys, and two or one of the longer ones. Each entry fills a leaf.
+        for (key_bytes, counts) in [(17, 120..=250), (1500, 1..=20), (3000, 1..=20)] {
+            for count in counts {
+                let entry = |number: usize| (format!("{number:0key_bytes$}").into(), vec![0; 2100]);
+                let entries: Vec<(Vec<u8>, Vec<u8>)> = (0..count).map(entry).collect();
+                let plan = Plan::new(vec![("key", &entries)]);
+                let mut branches = plan.buckets[0].1.branches.iter().flatten();
+                assert!(branches.all(|branch| branch.count >= 2), "{count} leaves");
+                let mut file = tempfile::tempfile().unwrap();
+                plan.write(&mut file).unwrap();
+                let database = Database::open(file).unwrap();
+                let found = database.bucket("key").unwrap().unwrap();
+                assert!(found.map(Result::unwrap).eq(entries), "{count} leaves");
+            }
+        }
     }
 }
