@@ -1,5 +1,12 @@
 //! Backups of real clusters: under load, taken to another size, to a moment in the past, and by the cluster itself.
 
+#[path = "backup/destinations.rs"]
+mod destinations;
+#[path = "backup/imports.rs"]
+mod imports;
+#[path = "backup/total_loss.rs"]
+mod total_loss;
+
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;

@@ -23,22 +23,12 @@ pub struct Chain {
 }
 
 impl Chain {
-    /// The shortest way to a state.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::NoBackup`], with what there is instead.
-    pub fn to(all: &[Manifest], when: When) -> Result<Chain, Error> {
+    /// The shortest chain to a state. `all` are the backups of one cluster, in the order of their names.
+    pub(crate) fn to(all: &[Manifest], when: When) -> Result<Chain, Error> {
         let reached = |until: u64| move |backup: &&Manifest| backup.revision <= until;
         let last = match when {
-            When::Latest => newest(all.iter()),
-            When::Time(time_ms) => newest(all.iter().filter(|backup| backup.time_ms <= time_ms)),
-            When::Revision(revision) => {
-                // The first one that has it all, or else the last one before.
-                let after = all.iter().filter(|backup| backup.revision >= revision);
-                let after = after.min_by_key(|backup| backup.revision);
-                after.or_else(|| all.iter().max_by_key(|backup| backup.revision))
-            }
+            When::Latest | When::Revision(_) => all.len().checked_sub(1),
+            When::Time(time_ms) => all.iter().rposition(|backup| backup.time_ms <= time_ms),
         };
         let Some(last) = last else {
             return Err(Error::NoBackup(
@@ -48,19 +38,16 @@ impl Chain {
                 },
             ));
         };
+        let all = &all[..=last];
         let until = match when {
             When::Revision(revision) => revision,
-            When::Latest | When::Time(_) => last.revision,
+            When::Latest | When::Time(_) => all[last].revision,
         };
-        let same = || all.iter().filter(|other| other.cluster == last.cluster);
-        let full = same().filter(|backup| backup.kind == Kind::Full);
-        let full = full
-            .filter(reached(until))
-            .max_by_key(|backup| backup.revision);
+        let fulls = || all.iter().filter(|backup| backup.kind == Kind::Full);
+        let full = fulls().rfind(reached(until));
         let none = |why: String| Error::NoBackup(format!("that reaches revision {until}: {why}"));
         let Some(full) = full else {
-            let first = same().filter(|backup| backup.kind == Kind::Full);
-            let first = first.map(|backup| backup.revision).min();
+            let first = fulls().next().map(|backup| backup.revision);
             return Err(none(match first {
                 Some(first) => format!("the first full one is of revision {first}"),
                 None => "there is no full one".to_owned(),
@@ -69,12 +56,14 @@ impl Chain {
         let mut links = vec![full.clone()];
         let mut at = full.revision;
         while at < until {
-            let next = same().filter(|backup| backup.kind == Kind::Changes);
+            let next = all.iter().filter(|backup| backup.kind == Kind::Changes);
             let next = next.filter(|backup| backup.revision > at);
             // One that begins earlier tells some changes twice, in the same order.
             let next = next.filter(|backup| backup.after.is_some_and(|after| after <= at));
             let Some(next) = next.max_by_key(|backup| backup.revision.min(until)) else {
-                return Err(none(format!("the changes after revision {at} are missing")));
+                return Err(none(format!(
+                    "the changes after revision {at} are missing; if the cluster still has them, run `caucus backup create` first"
+                )));
             };
             at = next.revision;
             links.push(next.clone());
@@ -97,21 +86,9 @@ impl Chain {
     pub fn links(&self) -> &[Manifest] {
         &self.links
     }
-}
 
-/// The backups that nobody needs who wants to go back to a time, or to any after it.
-pub fn expired(all: &[Manifest], time_ms: u64) -> Vec<&Manifest> {
-    let full = all.iter().filter(|backup| backup.kind == Kind::Full);
-    let old = full.filter(|backup| backup.time_ms <= time_ms);
-    let Some(first) = newest(old) else {
-        return Vec::new();
-    };
-    let older = all.iter().filter(|backup| backup.time_ms < first.time_ms);
-    // Also the changes up to its very revision.
-    older.filter(|backup| backup.id != first.id).collect()
-}
-
-/// The one that was made last.
-pub(crate) fn newest<'a>(backups: impl Iterator<Item = &'a Manifest>) -> Option<&'a Manifest> {
-    backups.max_by_key(|backup| (backup.time_ms, backup.revision))
+    /// The backup that it ends with.
+    pub fn last(&self) -> &Manifest {
+        self.links.last().expect("a chain has a full backup")
+    }
 }

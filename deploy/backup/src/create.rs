@@ -1,5 +1,6 @@
 //! Making a backup.
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 
 use aws_lc_rs::rand;
@@ -10,13 +11,14 @@ use caucus_api::backup::{self, Entry, Kind as EntryKind};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use object_store::PutMode;
 use tokio::task::JoinHandle;
 
-use crate::chain::newest;
 use crate::manifest::{self, FORMAT, Manifest, Part, sha256};
-use crate::under_way::{Begun, Claim};
-use crate::{Error, Key, Kind, Place, part};
+use crate::under_way::{Begun, Claim, Interrupted};
+use crate::{Chain, Error, Inventory, Key, Kind, Name, Place, When, part};
+
+/// Higher than any revision: no change follows it, so a read returns little but the cluster's ID.
+const LAST_REVISION: u64 = u64::MAX >> 1;
 
 /// The part of a cluster that is to be read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -67,27 +69,36 @@ pub struct Wish {
     pub now_ms: fn() -> u64,
 }
 
-/// Makes a backup of what has changed since the last one, or of everything if there is none or the past is forgotten; the backups
-/// that were made: none if nothing has changed. One that was cut off is ended first.
+/// The result of [`create`].
+#[derive(Debug, Default)]
+pub struct Created {
+    /// The new backups; none if nothing has changed.
+    pub backups: Vec<Manifest>,
+    /// Findings that the operator should see, one line each.
+    pub warnings: Vec<String>,
+}
+
+/// Completes an interrupted backup, and then makes an incremental one. The backup is a full one if the cluster has no intact chain
+/// with the same key in the destination, or has compacted the changes since its last backup.
 ///
 /// # Errors
 ///
-/// See [`Error`]. What was written so far is taken up by the next call.
-pub async fn create(
-    place: &Place,
-    source: &dyn Source,
-    wish: &Wish,
-) -> Result<Vec<Manifest>, Error> {
+/// See [`Error`]. The next call resumes from the parts that were written.
+pub async fn create(place: &Place, source: &dyn Source, wish: &Wish) -> Result<Created, Error> {
     let mut writer = [0; 16];
     rand::fill(&mut writer)
         .map_err(|_| Error::Cluster("this machine gives no random numbers".to_owned()))?;
-    let mut claim = Claim::take(place, sha256(&writer), (wish.now_ms)()).await?;
+    let destination = (place, wish.key.as_deref());
+    let mut claim = Claim::take(destination, sha256(&writer), (wish.now_ms)()).await?;
     let mut making = Making {
         place,
+        source,
         wish,
+        cluster: String::new(),
+        inventory: Inventory::default(),
         begun: None,
     };
-    match making.all(&mut claim, source).await {
+    match making.all(&mut claim).await {
         Ok(made) => {
             claim.end().await?;
             Ok(made)
@@ -102,58 +113,98 @@ pub async fn create(
 
 struct Making<'a> {
     place: &'a Place,
+    source: &'a dyn Source,
     wish: &'a Wish,
+    /// The ID of the source.
+    cluster: String,
+    inventory: Inventory,
     /// The backup under way, as far as it is written.
     begun: Option<Begun>,
 }
 
 impl Making<'_> {
-    async fn all(
-        &mut self,
-        claim: &mut Claim<'_>,
-        source: &dyn Source,
-    ) -> Result<Vec<Manifest>, Error> {
-        let mut made = Vec::new();
-        if let Some(begun) = claim.begun() {
-            made.extend(self.take_up(claim, source, begun).await?);
+    async fn all(&mut self, claim: &mut Claim<'_>) -> Result<Created, Error> {
+        let mut made = Created::default();
+        self.inventory = self.place.list().await?;
+        // The writer may have stopped between writing the manifest and releasing the claim.
+        let is_unfinished = |one: &Interrupted| !self.inventory.contains(&one.begun.manifest.id);
+        if let Some(interrupted) = claim.interrupted().filter(is_unfinished)
+            && let Some(resumed) = self.resume(claim, interrupted).await?
+        {
+            made.backups.push(resumed);
+            self.inventory = self.place.list().await?;
         }
-        let all = self.place.list().await?;
-        let changes = match newest(all.iter()) {
-            Some(newest) => self.changes(claim, source, &all, newest).await?,
-            None => Changed::Forgotten,
+        let nothing = Ask {
+            after: Some(LAST_REVISION),
+            ..Ask::default()
         };
-        let at = match changes {
-            Changed::Made(changes) => {
-                let revision = changes.revision;
-                made.push(*changes);
-                Some(revision)
+        self.cluster = self.source.read(nothing).await.map_err(refused)?.cluster;
+        let unreadable = self.inventory.unreadable().iter();
+        made.warnings = unreadable.map(|one| one.error.to_string()).collect();
+        let (mut revision, mut is_full) = (None, false);
+        if let Some(base) = self.base(&mut made.warnings) {
+            match self.changes(claim, &base).await? {
+                Changed::Made(changes) => {
+                    revision = Some(changes.revision);
+                    made.backups.push(*changes);
+                }
+                Changed::Nothing => {
+                    (revision, is_full) = (Some(base.revision), base.kind == Kind::Full);
+                }
+                Changed::Forgotten => {}
             }
-            Changed::Nothing { revision } => Some(revision),
-            Changed::Forgotten => None,
-        };
-        let is_there = at.is_some_and(|at| {
-            let mut full = all.iter().filter(|backup| backup.kind == Kind::Full);
-            full.any(|backup| backup.revision == at)
-        });
-        if at.is_none() || self.wish.full && !is_there {
+        }
+        if revision.is_none() || self.wish.full && !is_full {
             let ask = Ask {
-                revision: at,
+                revision,
                 ..Ask::default()
             };
-            let contents = source.read(ask).await.map_err(refused)?;
-            made.push(self.write(claim, Kind::Full, None, contents).await?);
+            let contents = self.source.read(ask).await.map_err(refused)?;
+            let full = self.write(claim, Kind::Full, None, contents).await?;
+            made.backups.push(full);
         }
         Ok(made)
     }
 
-    /// Ends what somebody has begun; what it needs may be forgotten, and then it is deleted.
-    async fn take_up(
+    /// The cluster's last backup, if an incremental backup that builds on it can be restored with the current key.
+    fn base(&self, warnings: &mut Vec<String>) -> Option<Manifest> {
+        let own = self.inventory.of(&self.cluster);
+        let Some(last) = own.last() else {
+            if !self.inventory.backups().is_empty() {
+                warnings.push(
+                    "the destination contains backups of another cluster: a restore now requires --cluster or a backup's name"
+                        .to_owned(),
+                );
+            }
+            return None;
+        };
+        let key = self.wish.key.as_deref();
+        let has_same_key = |link: &Manifest| match key {
+            Some(key) => link.is_signed_by(key),
+            None => link.key.is_none(),
+        };
+        let why = match (Chain::to(own, When::Latest), last.key.as_deref(), key) {
+            (Ok(chain), ..) if chain.links().iter().all(has_same_key) => return Some(last.clone()),
+            (_, Some(_), None) => "is encrypted, but no key was given: this one is NOT encrypted",
+            (_, Some(mark), Some(key)) if mark != key.mark() => {
+                "has another key: keep that key for the earlier backups"
+            }
+            (Err(_), ..) => "builds on a missing or damaged one",
+            (Ok(_), ..) => return None,
+        };
+        warnings.push(format!(
+            "a full backup is required because the previous backup {why}"
+        ));
+        None
+    }
+
+    /// Completes an interrupted backup, or deletes its parts if that is impossible.
+    async fn resume(
         &mut self,
         claim: &mut Claim<'_>,
-        source: &dyn Source,
-        begun: Begun,
+        interrupted: Interrupted,
     ) -> Result<Option<Manifest>, Error> {
-        let Begun { manifest, last } = &begun;
+        let Begun { manifest, last } = &interrupted.begun;
         let mut ask = Ask {
             revision: Some(manifest.revision),
             after: None,
@@ -169,54 +220,40 @@ impl Making<'_> {
             // Of the last revision some may be missing.
             Kind::Changes => ask.after = last.parse().ok().map(|last: u64| last.saturating_sub(1)),
         }
-        let is_same_key = manifest.key.as_deref() == self.wish.key.as_ref().map(|key| key.mark());
-        if is_same_key
-            && let Ok(contents) = source.read(ask).await
+        if interrupted.has_same_key
+            && let Ok(contents) = self.source.read(ask).await
             && contents.cluster == manifest.cluster
         {
-            return self.go_on(claim, begun, contents).await.map(Some);
+            return self
+                .go_on(claim, interrupted.begun, contents)
+                .await
+                .map(Some);
         }
         self.place.sweep(&manifest.id).await?;
         Ok(None)
     }
 
-    async fn changes(
-        &mut self,
-        claim: &mut Claim<'_>,
-        source: &dyn Source,
-        all: &[Manifest],
-        newest: &Manifest,
-    ) -> Result<Changed, Error> {
-        let mut newest = newest;
-        loop {
-            let ask = Ask {
-                after: Some(newest.revision),
-                ..Ask::default()
-            };
-            let contents = match source.read(ask).await {
-                Ok(contents) => contents,
-                Err(Refused::Compacted) => return Ok(Changed::Forgotten),
-                Err(Refused::Other(why)) => return Err(Error::Cluster(why)),
-            };
-            if contents.cluster != newest.cluster {
-                // A place has the backups of one cluster, and after that is lost those of the next.
-                let mut own = all
-                    .iter()
-                    .filter(|backup| backup.cluster == contents.cluster);
-                match own.next_back() {
-                    Some(own) if own.id != newest.id => newest = own,
-                    _ => return Ok(Changed::Forgotten),
-                }
-                continue;
+    async fn changes(&mut self, claim: &mut Claim<'_>, base: &Manifest) -> Result<Changed, Error> {
+        let ask = Ask {
+            after: Some(base.revision),
+            ..Ask::default()
+        };
+        let contents = match self.source.read(ask).await {
+            Ok(contents) => contents,
+            Err(Refused::Compacted) => return Ok(Changed::Forgotten),
+            Err(Refused::Other(why)) => return Err(Error::Cluster(why)),
+        };
+        match contents.revision.cmp(&base.revision) {
+            Ordering::Less => Err(Error::Cluster(format!(
+                "the cluster is at revision {}, behind its backup {}: if its disks were rolled back, use a new destination",
+                contents.revision, base.id
+            ))),
+            Ordering::Equal => Ok(Changed::Nothing),
+            Ordering::Greater => {
+                let after = Some(base.revision);
+                let made = self.write(claim, Kind::Changes, after, contents).await?;
+                Ok(Changed::Made(Box::new(made)))
             }
-            if contents.revision <= newest.revision {
-                return Ok(Changed::Nothing {
-                    revision: newest.revision,
-                });
-            }
-            let after = Some(newest.revision);
-            let made = self.write(claim, Kind::Changes, after, contents).await?;
-            return Ok(Changed::Made(Box::new(made)));
         }
     }
 
@@ -227,8 +264,18 @@ impl Making<'_> {
         after: Option<u64>,
         contents: Contents,
     ) -> Result<Manifest, Error> {
-        let manifest = begin(kind, after, &contents, self.wish);
-        // What was left there is of one that nobody can take up.
+        if contents.cluster != self.cluster {
+            let why = "the endpoints belong to different clusters";
+            return Err(Error::Cluster(why.to_owned()));
+        }
+        let mut name = Name::new(kind, contents.revision, &contents.cluster);
+        // An existing backup is never overwritten, and the new one sorts after it.
+        name.number = self.inventory.next_number(&name);
+        let manifest = Manifest {
+            id: name.to_string(),
+            ..begin(kind, after, &contents, self.wish)
+        };
+        // Any parts in the folder belong to an interrupted backup that cannot be resumed.
         self.place.sweep(&manifest.id).await?;
         let last = String::new();
         self.go_on(claim, Begun { manifest, last }, contents).await
@@ -245,16 +292,17 @@ impl Making<'_> {
         while let Some(mut file) = parts.next().await? {
             let name = format!("{}/{}", parts.begun.manifest.id, file.part.file);
             let bytes = std::mem::take(&mut file.bytes);
-            self.place.put(&name, bytes, PutMode::Overwrite).await?;
+            self.place.put(&name, bytes).await?;
             parts.written(file);
             self.begun = Some(parts.begun.clone());
             claim.show(&parts.begun, (self.wish.now_ms)()).await?;
         }
-        let manifest = parts.begun.manifest;
+        let mut manifest = parts.begun.manifest;
         let name = format!("{}/{}", manifest.id, manifest::FILE);
-        let file = manifest.to_file();
-        let file = file.map_err(|error| Error::Output(error.into()))?;
-        self.place.put(&name, file, PutMode::Overwrite).await?;
+        let file = manifest.finish(self.wish.key.as_deref());
+        self.place
+            .put(&name, file.map_err(Error::internal)?)
+            .await?;
         self.begun = None;
         Ok(manifest)
     }
@@ -262,7 +310,7 @@ impl Making<'_> {
 
 enum Changed {
     Made(Box<Manifest>),
-    Nothing { revision: u64 },
+    Nothing,
     Forgotten,
 }
 
@@ -277,7 +325,7 @@ fn refused(refused: Refused) -> Error {
 
 fn begin(kind: Kind, after: Option<u64>, contents: &Contents, wish: &Wish) -> Manifest {
     Manifest {
-        id: Manifest::name(kind, contents.revision, &contents.cluster),
+        id: Name::new(kind, contents.revision, &contents.cluster).to_string(),
         format: FORMAT,
         cluster: contents.cluster.clone(),
         kind,
@@ -289,6 +337,7 @@ fn begin(kind: Kind, after: Option<u64>, contents: &Contents, wish: &Wish) -> Ma
         bytes: 0,
         key: wish.key.as_ref().map(|key| key.mark().to_owned()),
         parts: Vec::new(),
+        mac: None,
     }
 }
 
@@ -307,6 +356,7 @@ pub async fn write_tar(
     let last = String::new();
     let mut parts = Parts::new(contents, wish.key.clone(), Begun { manifest, last });
     let mut archive = tar::Builder::new(out);
+    let output = |error: std::io::Error| Error::Output(error.to_string());
     let mut append = |name: String, time_ms: u64, bytes: &[u8]| {
         let mut header = tar::Header::new_gnu();
         header.set_size(bytes.len() as u64);
@@ -317,17 +367,15 @@ pub async fn write_tar(
     while let Some(file) = parts.next().await? {
         let manifest = &parts.begun.manifest;
         let name = format!("{}/{}", manifest.id, file.part.file);
-        append(name, manifest.time_ms, &file.bytes)?;
+        append(name, manifest.time_ms, &file.bytes).map_err(output)?;
         parts.written(file);
     }
-    let manifest = parts.begun.manifest;
-    let file = manifest.to_file().map_err(std::io::Error::from)?;
-    append(
-        format!("{}/{}", manifest.id, manifest::FILE),
-        manifest.time_ms,
-        &file,
-    )?;
-    archive.finish()?;
+    let mut manifest = parts.begun.manifest;
+    let file = manifest.finish(wish.key.as_deref());
+    let name = format!("{}/{}", manifest.id, manifest::FILE);
+    append(name, manifest.time_ms, &file.map_err(Error::internal)?).map_err(output)?;
+    let mut out = archive.into_inner().map_err(output)?;
+    out.flush().map_err(output)?;
     Ok(manifest)
 }
 
@@ -399,7 +447,7 @@ impl Parts {
             let done = std::mem::replace(&mut self.packing, next);
             match done {
                 Some(done) => {
-                    let packed = done.await.map_err(std::io::Error::from)?;
+                    let packed = done.await.map_err(Error::internal)?;
                     return packed.map(Some);
                 }
                 None if self.packing.is_none() => return Ok(None),

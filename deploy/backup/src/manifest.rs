@@ -6,21 +6,31 @@ use serde_json::value::RawValue;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::Error;
+use crate::{Error, Key, Name};
 
 /// The name of its file; parts have others.
 pub(crate) const FILE: &str = "manifest.json";
 /// The highest format that this release reads, and the one that it writes.
 pub(crate) const FORMAT: u32 = 1;
 
-/// What is in a backup.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+/// The kind of a backup. At the same revision, the incremental backup precedes the full one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
+    /// An incremental backup: all changes after one revision, up to its own.
+    Changes,
     /// All keys at its revision.
     Full,
-    /// Whatever happened after one revision, up to its own.
-    Changes,
+}
+
+impl Kind {
+    /// The word for it in names and listings.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Kind::Changes => "changes",
+            Kind::Full => "full",
+        }
+    }
 }
 
 /// A backup, by what it says of itself.
@@ -30,7 +40,7 @@ pub struct Manifest {
     pub id: String,
     /// Rises when something is written in another way.
     pub format: u32,
-    /// Whose it is.
+    /// The ID of the cluster.
     pub cluster: String,
     /// What is in it.
     pub kind: Kind,
@@ -52,6 +62,16 @@ pub struct Manifest {
     pub key: Option<String>,
     /// Its files, in the order in which they are read.
     pub parts: Vec<Part>,
+    /// Absent from unencrypted backups, and from encrypted ones of earlier releases.
+    #[serde(skip)]
+    pub(crate) mac: Option<Mac>,
+}
+
+/// The MAC of a manifest, with the exact text that it covers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Mac {
+    text: String,
+    digits: String,
 }
 
 /// A file with entries.
@@ -65,18 +85,22 @@ pub struct Part {
     pub sha256: String,
 }
 
-/// The file: the manifest, and a checksum of its text.
+/// The file: the manifest, and the checksum and MAC of its text. Earlier releases ignore the MAC.
 #[derive(Serialize, Deserialize)]
 struct Signed<'a> {
     #[serde(borrow)]
     manifest: &'a RawValue,
     sha256: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    mac: Option<String>,
 }
 
 pub(crate) fn sha256(bytes: &[u8]) -> String {
-    let digest = digest(&SHA256, bytes);
-    let digits = digest.as_ref().iter();
-    digits.map(|byte| format!("{byte:02x}")).collect()
+    hex(digest(&SHA256, bytes).as_ref())
+}
+
+pub(crate) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 impl Manifest {
@@ -87,21 +111,43 @@ impl Manifest {
         time.unwrap_or_else(|| self.time_ms.to_string())
     }
 
-    pub(crate) fn name(kind: Kind, revision: u64, cluster: &str) -> String {
-        let kind = match kind {
-            Kind::Full => "full",
-            Kind::Changes => "changes",
-        };
-        let cluster: String = cluster.chars().take(8).collect();
-        format!("{revision:020}-{kind}-{cluster}")
+    /// Whether the manifest has a MAC.
+    pub fn has_mac(&self) -> bool {
+        self.mac.is_some()
     }
 
-    pub(crate) fn to_file(&self) -> Result<Vec<u8>, serde_json::Error> {
+    /// Whether the manifest has a valid MAC of this key.
+    pub(crate) fn is_signed_by(&self, key: &Key) -> bool {
+        let mac = self.mac.as_ref();
+        mac.is_some_and(|mac| key.verifies(&mac.text, &mac.digits))
+    }
+
+    /// Completes the manifest: adds the MAC if there is a key, and returns the file.
+    pub(crate) fn finish(&mut self, key: Option<&Key>) -> Result<Vec<u8>, serde_json::Error> {
         let manifest = serde_json::value::to_raw_value(self)?;
+        self.mac = key.map(|key| Mac {
+            text: manifest.get().to_owned(),
+            digits: key.mac(manifest.get()),
+        });
         serde_json::to_vec(&Signed {
             sha256: sha256(manifest.get().as_bytes()),
             manifest: &manifest,
+            mac: self.mac.as_ref().map(|mac| mac.digits.clone()),
         })
+    }
+
+    pub(crate) fn damaged(&self, why: impl Into<String>) -> Error {
+        Error::Damaged {
+            backup: self.id.clone(),
+            file: FILE.to_owned(),
+            why: why.into(),
+        }
+    }
+
+    /// Whether the name agrees with the kind, the revision and the cluster.
+    pub(crate) fn is_well_named(&self) -> bool {
+        let expected = Name::new(self.kind, self.revision, &self.cluster);
+        Name::parse(&self.id).is_some_and(|name| Name { number: 1, ..name } == expected)
     }
 
     /// `backup`: the folder that the file lies in.
@@ -111,8 +157,8 @@ impl Manifest {
             file: FILE.to_owned(),
             why,
         };
-        let signed: Signed<'_> =
-            serde_json::from_slice(file).map_err(|error| damaged(format!("is none: {error}")))?;
+        let signed: Signed<'_> = serde_json::from_slice(file)
+            .map_err(|error| damaged(format!("is not a manifest: {error}")))?;
         if sha256(signed.manifest.get().as_bytes()) != signed.sha256 {
             return Err(damaged("has another checksum than it says".to_owned()));
         }
@@ -131,6 +177,15 @@ impl Manifest {
                 known: FORMAT,
             });
         }
-        serde_json::from_str(text).map_err(|error| damaged(error.to_string()))
+        let mut manifest: Manifest =
+            serde_json::from_str(text).map_err(|error| damaged(error.to_string()))?;
+        if manifest.id != backup || !manifest.is_well_named() {
+            return Err(damaged(format!("belongs to the backup {}", manifest.id)));
+        }
+        manifest.mac = signed.mac.map(|digits| Mac {
+            text: text.to_owned(),
+            digits,
+        });
+        Ok(manifest)
     }
 }

@@ -14,6 +14,15 @@ pub(crate) const BYTES: usize = 8 << 20;
 const BYTES_MAX: u64 = (BYTES + backup::ENTRY_BYTES_MAX + 16) as u64;
 /// Fast, and values of configuration and Kubernetes become a fifth.
 const LEVEL: i32 = 1;
+/// Starts the plaintext of an encrypted part and states that the manifest has a MAC, so that removing the MAC is detected. It is
+/// a skippable frame of zstd, which earlier releases ignore.
+const MAC_REQUIRED: &[u8] = b"\x50\x2a\x4d\x18\x03\0\0\0mac";
+
+/// Whether a file is a part, or the temporary file of one.
+pub(crate) fn is_file_name(name: &str) -> bool {
+    let name = name.split_once('#').map_or(name, |(name, _)| name);
+    matches!(name.split_once('.'), Some((number, "zst" | "zst.sealed")) if number.parse::<u32>().is_ok())
+}
 
 /// What is written of some entries, under a name.
 pub(crate) fn pack(
@@ -21,11 +30,11 @@ pub(crate) fn pack(
     entries: &[u8],
     key: Option<&Key>,
 ) -> Result<(Part, Vec<u8>), Error> {
-    let mut bytes = zstd::bulk::compress(entries, LEVEL)?;
+    let mut bytes = zstd::bulk::compress(entries, LEVEL).map_err(Error::internal)?;
     let mut file = format!("{number:06}.zst");
     if let Some(key) = key {
         file.push_str(".sealed");
-        bytes = key.seal(&format!("{backup}/{file}"), bytes)?;
+        bytes = key.seal(&format!("{backup}/{file}"), [MAC_REQUIRED, &bytes].concat())?;
     }
     let part = Part {
         file,
@@ -57,15 +66,18 @@ pub(crate) fn unpack(
     if sha256(&bytes) != part.sha256 {
         return Err(damaged("has another checksum than the manifest says"));
     }
-    let bytes = match key.filter(|_| of.key.is_some()) {
+    let bytes = match key {
         Some(key) => {
             let opened = key.open(&format!("{}/{}", of.id, part.file), bytes);
             opened.ok_or_else(|| damaged("can't be decrypted"))?
         }
         None => bytes,
     };
+    if bytes.starts_with(MAC_REQUIRED) && !of.has_mac() {
+        return Err(of.damaged("was modified: its MAC is missing"));
+    }
     let mut entries = Vec::new();
-    let unpacking = zstd::stream::Decoder::new(&bytes[..])?;
+    let unpacking = zstd::stream::Decoder::new(&bytes[..]).map_err(Error::internal)?;
     let read = unpacking.take(BYTES_MAX + 1).read_to_end(&mut entries);
     if read.is_err() || entries.len() as u64 > BYTES_MAX {
         return Err(damaged("can't be unpacked"));
@@ -78,15 +90,5 @@ pub(crate) fn unpack(
     match rest.is_empty() {
         true => Ok(found),
         false => Err(damaged("ends in the middle of an entry")),
-    }
-}
-
-/// Whether a key is the right one for a backup.
-pub(crate) fn check_key(of: &Manifest, key: Option<&Key>) -> Result<(), Error> {
-    match (&of.key, key) {
-        (None, _) => Ok(()),
-        (Some(_), None) => Err(Error::NeedsKey(of.id.clone())),
-        (Some(mark), Some(key)) if mark == key.mark() => Ok(()),
-        (Some(_), Some(_)) => Err(Error::WrongKey(of.id.clone())),
     }
 }

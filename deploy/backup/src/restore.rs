@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::pin::pin;
 
 use bytes::{Bytes, BytesMut};
-use caucus_api::backup::{Entry, Kind};
+use caucus_api::backup::{Deleted, Entry, Kind};
+use caucus_api::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use caucus_api::shard::Item;
+use caucus_api::znode;
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 
-use crate::{Chain, Error, Key, Place, verify};
+use crate::{Chain, Error, Keyring, Place, verify};
 
 /// Entries that are written together, in bytes.
 const TOGETHER_BYTES: usize = 256 << 10;
@@ -49,6 +51,22 @@ impl Where {
             None => key.clone(),
         })
     }
+
+    /// Refuses a znode that would enter a ZooKeeper tree without the rest of its tree, or under another path. Child counts,
+    /// sequence numbers and the index of container znodes are records of their own, so such a tree would be corrupt.
+    fn check_tree(&self, item: &Item, to: &[u8]) -> Result<(), Error> {
+        let is_znode = item.record.as_ref().is_some_and(znode::is_part);
+        let (true, Some(root), Some(to_root)) =
+            (is_znode, znode::root_of(&item.key), znode::root_of(to))
+        else {
+            return Ok(());
+        };
+        let keeps_path = item.key[root.len()..] == to[to_root.len()..];
+        match self.prefix.len() <= root.len() && keeps_path && znode::is_root(to_root) {
+            true => Ok(()),
+            false => Err(Error::PartOfTree(String::from_utf8_lossy(root).into())),
+        }
+    }
 }
 
 /// What came of it.
@@ -60,24 +78,20 @@ pub struct Restored {
     pub leases: u64,
 }
 
-/// Writes the state that a chain leads to. The backups must be [verified](verify()) before: what is wrong with them must not show
-/// when half of it is written.
+/// Writes the state that a chain leads to. Damage can show after half of it is written, so call this with a
+/// [`Rehearsal`](crate::Rehearsal) first.
 ///
 /// # Errors
 ///
 /// See [`Error`]. Some of it may be written then.
 pub async fn restore(
     (place, chain): (&Place, &Chain),
-    key: Option<&Key>,
+    keys: &Keyring,
     wanted: &Where,
     target: &dyn Target,
 ) -> Result<Restored, Error> {
-    let parts = chain.links.iter();
-    let parts = parts.flat_map(|backup| backup.parts.iter().map(move |part| (backup, part)));
-    let reads = parts.map(|(backup, part)| verify::read(place, backup, part, key));
-    // The next ones are read while one is written.
-    let reads = futures::stream::iter(reads).buffered(2);
-    write((reads, chain.until), wanted, target).await
+    let entries = verify::entries(place, chain.links(), keys)?;
+    write((entries, chain.until), wanted, target).await
 }
 
 /// Writes entries of another source, in the order in which they happened; what happened after a revision is left out.
@@ -97,6 +111,7 @@ pub async fn write(
         ttls: HashMap::new(),
         leases: HashMap::new(),
         leased: HashMap::new(),
+        oversized: BTreeMap::new(),
         round: BTreeMap::new(),
         bytes: 0,
         entries: 0,
@@ -104,11 +119,14 @@ pub async fn write(
     let mut entries = pin!(entries);
     while let Some(some) = entries.try_next().await? {
         for entry in some {
-            writing.take(entry);
+            writing.take(entry)?;
             if writing.bytes >= ROUND_BYTES {
                 writing.round().await?;
             }
         }
+    }
+    if let Some((key, why)) = writing.oversized.pop_first() {
+        return Err(Error::too_large(&key, why));
     }
     writing.round().await?;
     writing.last().await?;
@@ -129,6 +147,8 @@ struct Writing<'a> {
     /// Keys with a lease. Who is first in a queue for a lock is told by the order in which they were made, so they come last, one after
     /// the other.
     leased: HashMap<Bytes, Item>,
+    /// Keys whose latest version exceeds a limit, with the cause. A later change can still replace that version.
+    oversized: BTreeMap<Bytes, String>,
     /// What is to be written next: of each key the last that happened.
     round: BTreeMap<Bytes, Kind>,
     bytes: usize,
@@ -136,42 +156,50 @@ struct Writing<'a> {
 }
 
 impl Writing<'_> {
-    fn take(&mut self, entry: Entry) {
-        let (key, kind, revision, bytes) = match entry.kind {
-            Some(Kind::Lease(lease)) => {
-                self.ttls.insert(lease.id, lease.ttl_s);
-                return;
-            }
-            Some(Kind::Key(mut item)) => {
-                let Some(key) = self.wanted.place(&item.key) else {
-                    return;
-                };
-                item.key = key.clone();
-                let record = item.record.as_ref();
-                let (revision, value) = record.map_or((0, 0), |r| (r.mod_revision, r.value.len()));
-                if revision <= self.until && record.is_some_and(|record| record.lease != 0) {
-                    self.round.remove(&key);
-                    self.leased.insert(key, item);
-                    return;
+    fn take(&mut self, entry: Entry) -> Result<(), Error> {
+        match entry.kind {
+            Some(Kind::Lease(lease)) => _ = self.ttls.insert(lease.id, lease.ttl_s),
+            Some(Kind::Key(item)) => {
+                let revision = item.record.as_ref().map_or(0, |record| record.mod_revision);
+                if let Some(key) = self.select(&item.key, revision) {
+                    self.wanted.check_tree(&item, &key)?;
+                    self.put(Item { key, ..item });
                 }
-                (key, Kind::Key(item), revision, value)
             }
-            Some(Kind::Deleted(mut deleted)) => {
-                let Some(key) = self.wanted.place(&deleted.key) else {
-                    return;
-                };
-                deleted.key = key.clone();
-                let revision = deleted.revision;
-                (key, Kind::Deleted(deleted), revision, 0)
+            Some(Kind::Deleted(deleted)) => {
+                let key = self.select(&deleted.key, deleted.revision);
+                if let Some(key) = key.filter(|key| exceeded_limit(key, 0).is_none()) {
+                    self.bytes += key.len();
+                    let deleted = Deleted { key, ..deleted };
+                    self.round
+                        .insert(deleted.key.clone(), Kind::Deleted(deleted));
+                }
             }
-            Some(Kind::End(_) | Kind::Failed(_)) | None => return,
-        };
-        if revision > self.until {
-            return;
+            Some(Kind::End(_) | Kind::Failed(_)) | None => {}
         }
+        Ok(())
+    }
+
+    /// Returns the key to write if a change is to be restored, and discards the pending change of that key.
+    fn select(&mut self, key: &Bytes, revision: u64) -> Option<Bytes> {
+        let key = self.wanted.place(key).filter(|_| revision <= self.until)?;
         self.leased.remove(&key);
-        self.bytes += key.len() + bytes;
-        self.round.insert(key, kind);
+        self.oversized.remove(&key);
+        self.round.remove(&key);
+        Some(key)
+    }
+
+    fn put(&mut self, item: Item) {
+        let record = item.record.as_ref();
+        let (lease, value_bytes) = record.map_or((0, 0), |r| (r.lease, r.value.len()));
+        if let Some(why) = exceeded_limit(&item.key, value_bytes) {
+            self.oversized.insert(item.key, why);
+        } else if lease != 0 {
+            self.leased.insert(item.key.clone(), item);
+        } else {
+            self.bytes += item.key.len() + value_bytes;
+            self.round.insert(item.key.clone(), Kind::Key(item));
+        }
     }
 
     async fn round(&mut self) -> Result<(), Error> {
@@ -230,6 +258,18 @@ impl Writing<'_> {
         self.leases.extend(granted);
         Ok(())
     }
+}
+
+/// Describes the limit that a key or its value exceeds, if any.
+pub fn exceeded_limit(key: &[u8], value_bytes: usize) -> Option<String> {
+    if !(1..=KEY_BYTES_MAX).contains(&key.len()) {
+        let bytes = key.len();
+        return Some(format!(
+            "the key has {bytes} bytes, and must have 1 to {KEY_BYTES_MAX}"
+        ));
+    }
+    (value_bytes > VALUE_BYTES_MAX)
+        .then(|| format!("the value has {value_bytes} bytes, and the limit is {VALUE_BYTES_MAX}"))
 }
 
 /// Entries as they are sent, some together, in their order.

@@ -1,13 +1,14 @@
-//! Keys, and parts that nobody can read or change without them.
+//! Keys: they encrypt parts and authenticate manifests.
 
 use std::fmt;
+use std::sync::Arc;
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::digest::{Context, SHA256};
-use aws_lc_rs::rand;
+use aws_lc_rs::{constant_time, hmac, rand};
 
-use crate::Error;
-use crate::manifest::sha256;
+use crate::manifest::{hex, sha256};
+use crate::{Error, Manifest};
 
 /// A shorter text could be guessed.
 const TEXT_BYTES_MIN: usize = 32;
@@ -15,6 +16,7 @@ const TEXT_BYTES_MIN: usize = 32;
 /// What encrypts backups: AES-256 in Galois/counter mode, with a key that is made of a file's text.
 pub struct Key {
     key: LessSafeKey,
+    mac: hmac::Key,
     /// By which it can be told from others, and from which it can't be found.
     mark: String,
 }
@@ -45,15 +47,26 @@ impl Key {
         };
         let key = made_for(b"caucus backup, format 1, key:");
         let mark = made_for(b"caucus backup, format 1, mark:");
+        let mac = made_for(b"caucus backup, format 1, mac:");
         let key = UnboundKey::new(&AES_256_GCM, key.as_ref()).map_err(|_| Error::WeakKey)?;
         Ok(Key {
             key: LessSafeKey::new(key),
+            mac: hmac::Key::new(hmac::HMAC_SHA256, mac.as_ref()),
             mark: sha256(mark.as_ref())[..16].to_owned(),
         })
     }
 
     pub(crate) fn mark(&self) -> &str {
         &self.mark
+    }
+
+    /// The HMAC-SHA-256 of a text, in hexadecimal digits.
+    pub(crate) fn mac(&self, text: &str) -> String {
+        hex(hmac::sign(&self.mac, text.as_bytes()).as_ref())
+    }
+
+    pub(crate) fn verifies(&self, text: &str, mac: &str) -> bool {
+        constant_time::verify_slices_are_equal(self.mac(text).as_bytes(), mac.as_bytes()).is_ok()
     }
 
     /// `name`: where it belongs, so that a part can't take the place of another.
@@ -78,5 +91,35 @@ impl Key {
         let opened = self.key.open_in_place(nonce, place, &mut bytes).ok()?.len();
         bytes.truncate(opened);
         Some(bytes)
+    }
+}
+
+/// The keys for reading backups.
+#[derive(Debug, Clone, Default)]
+pub struct Keyring {
+    /// Each backup is read with the key that encrypted it.
+    pub keys: Vec<Arc<Key>>,
+    /// Accepts unencrypted backups although there are keys. Write access to the destination is enough to forge such a backup.
+    pub allow_unencrypted: bool,
+}
+
+impl Keyring {
+    /// Returns the key of a backup after checking its manifest; `None` if the backup is not encrypted.
+    pub(crate) fn key_of(&self, backup: &Manifest) -> Result<Option<&Key>, Error> {
+        let id = || backup.id.clone();
+        let Some(mark) = &backup.key else {
+            return match self.keys.is_empty() || self.allow_unencrypted {
+                true => Ok(None),
+                false => Err(Error::Unencrypted(id())),
+            };
+        };
+        match self.keys.iter().find(|key| key.mark() == mark) {
+            Some(key) if backup.has_mac() && !backup.is_signed_by(key) => {
+                Err(backup.damaged("was modified: its MAC is wrong"))
+            }
+            Some(key) => Ok(Some(key)),
+            None if self.keys.is_empty() => Err(Error::NeedsKey(id())),
+            None => Err(Error::WrongKey(id())),
+        }
     }
 }

@@ -1,5 +1,9 @@
 //! Against a store that remembers everything.
 
+mod destinations;
+mod keys;
+mod selection;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -18,6 +22,7 @@ type Keys = BTreeMap<Bytes, (Bytes, u64)>;
 /// A cluster whose whole history is known: at each revision one key.
 #[derive(Clone, Default)]
 struct Store {
+    cluster: &'static str,
     changes: Vec<(Bytes, Option<Bytes>)>,
     compacted: u64,
     /// Bytes after which it falls silent.
@@ -105,7 +110,7 @@ impl Source for Store {
             Ok(all.slice(from..to))
         });
         let contents = Contents {
-            cluster: "c".to_owned(),
+            cluster: format!("c{}", self.cluster),
             revision,
             entries: Box::pin(futures::stream::iter(pieces.collect::<Vec<_>>())),
         };
@@ -164,13 +169,42 @@ fn key(letter: &str) -> Arc<Key> {
     Arc::new(Key::of(letter.repeat(40).as_bytes()).unwrap())
 }
 
-async fn restored(place: &Place, when: When, key: Option<&Key>) -> Result<Keys, Error> {
-    let all = place.list().await?;
-    let chain = Chain::to(&all, when)?;
-    verify(place, chain.links(), key).await?;
-    let target = Restoring::default();
-    restore((place, &chain), key, &Where::default(), &target).await?;
-    Ok(target.0.into_inner().unwrap())
+fn keyring(keys: &[&Arc<Key>]) -> Keyring {
+    Keyring {
+        keys: keys.iter().copied().cloned().collect(),
+        allow_unencrypted: false,
+    }
+}
+
+fn temporary() -> (tempfile::TempDir, Place) {
+    let folder = tempfile::tempdir().unwrap();
+    let place = Place::open(folder.path().to_str().unwrap()).unwrap();
+    (folder, place)
+}
+
+/// Returns the new backups.
+async fn create(place: &Place, store: &Store, wish: &Wish) -> Result<Vec<Manifest>, Error> {
+    Ok(crate::create(place, store, wish).await?.backups)
+}
+
+/// Changes a key and makes a backup; returns the last new one.
+async fn advance(place: &Place, store: &mut Store, wish: &Wish) -> Manifest {
+    store.put(store.revision(), vec![7; 10]);
+    create(place, store, wish).await.unwrap().pop().unwrap()
+}
+
+async fn restored(place: &Place, when: When, key: Option<&Arc<Key>>) -> Result<Keys, Error> {
+    let chain = place.list().await?.chain(None, when)?;
+    restored_from(place, &chain, &keyring(key.as_slice())).await
+}
+
+async fn restored_from(place: &Place, chain: &Chain, keys: &Keyring) -> Result<Keys, Error> {
+    let (rehearsal, target) = (Rehearsal::default(), Restoring::default());
+    let planned = restore((place, chain), keys, &Where::default(), &rehearsal).await?;
+    let done = restore((place, chain), keys, &Where::default(), &target).await?;
+    let restored = target.0.into_inner().unwrap();
+    assert_eq!((planned, rehearsal.keys()), (done, restored.len() as u64));
+    Ok(restored)
 }
 
 /// Numbers without an order, the same in each run.
@@ -211,14 +245,12 @@ async fn any_revision_can_be_restored_from_a_full_backup_and_changes() {
         }
         for _ in 0..20 {
             let until = first + next(store.revision() - first + 1);
-            let keys = restored(&place, When::Revision(until), key.as_deref())
+            let keys = restored(&place, When::Revision(until), key.as_ref())
                 .await
                 .unwrap();
             assert!(keys == store.at(until), "seed {seed}, revision {until}");
         }
-        let latest = restored(&place, When::Latest, key.as_deref())
-            .await
-            .unwrap();
+        let latest = restored(&place, When::Latest, key.as_ref()).await.unwrap();
         assert!(latest == store.at(store.revision()));
         let early = restored(&place, When::Revision(first.saturating_sub(1)), None).await;
         assert!(first == 0 || matches!(early, Err(Error::NoBackup(_))));
@@ -243,7 +275,7 @@ async fn what_was_cut_off_goes_on_where_it_was() {
     store.cut = Some(20 << 20);
     let cut = create(&place, &store, &wish(true, None)).await;
     assert!(matches!(cut, Err(Error::Cluster(_))), "{cut:?}");
-    assert_eq!(place.list().await.unwrap(), []);
+    assert_eq!(place.list().await.unwrap().backups(), []);
 
     store.cut = None;
     store.put(3, vec![1]);
@@ -288,7 +320,7 @@ async fn whatever_is_damaged_is_named_and_nothing_is_restored() {
         .await
         .unwrap();
     let backup = folder.path().join(&made[0].id);
-    let told = async |key: Option<&Key>| {
+    let told = async |key: Option<&Arc<Key>>| {
         let failed = restored(&place, When::Latest, key).await;
         failed.expect_err("it can't be restored").to_string()
     };
@@ -322,11 +354,11 @@ async fn whatever_is_damaged_is_named_and_nothing_is_restored() {
     }
     assert!(restored(&place, When::Latest, Some(&right)).await.is_ok());
 
-    let newer = Manifest {
+    let mut newer = Manifest {
         format: manifest::FORMAT + 1,
         ..made[0].clone()
     };
-    std::fs::write(backup.join("manifest.json"), newer.to_file().unwrap()).unwrap();
+    std::fs::write(backup.join("manifest.json"), newer.finish(None).unwrap()).unwrap();
     assert!(told(Some(&right)).await.contains("later"));
     assert!(matches!(Key::of(b"short\n"), Err(Error::WeakKey)));
 }
@@ -344,7 +376,7 @@ async fn an_archive_is_a_place_when_it_is_unpacked() {
         .unpack(folder.path())
         .unwrap();
     let place = Place::open(folder.path().to_str().unwrap()).unwrap();
-    assert_eq!(place.list().await.unwrap(), [made]);
+    assert_eq!(place.list().await.unwrap().backups(), [made]);
     assert!(restored(&place, When::Latest, None).await.unwrap() == store.at(1));
 }
 
@@ -358,7 +390,7 @@ async fn a_deleted_backup_is_gone_and_others_stay() {
     store.put(2, vec![7; 1000]);
     let second = create(&place, &store, &wish(true, None)).await.unwrap();
     place.remove(&first[0].id).await.unwrap();
-    assert_eq!(place.list().await.unwrap(), second);
+    assert_eq!(place.list().await.unwrap().backups(), second);
     for wrong in [&*first[0].id, "", "../x", "x"] {
         assert!(
             matches!(place.remove(wrong).await, Err(Error::NoBackup(_))),

@@ -1,10 +1,11 @@
 //! The backup that is being made in a place: there is one at a time, and one that was cut off is taken up.
 
-use object_store::PutMode;
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::manifest::Manifest;
-use crate::{Error, Place};
+use crate::{Error, Key, Place};
 
 /// Its file: there as long as one is under way.
 pub(crate) const FILE: &str = "under-way.json";
@@ -12,6 +13,8 @@ pub(crate) const FILE: &str = "under-way.json";
 const SILENT_MS: u64 = 60_000;
 /// Signs of life are that far apart.
 const SIGN_MS: u64 = 5_000;
+/// The time that a writer gets to fill the file that it has just created.
+const FILL_TIME: Duration = Duration::from_secs(1);
 
 /// How far it is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +25,37 @@ pub(crate) struct State {
     pub(crate) alive_ms: u64,
     /// What it will say of itself, with the parts that are written; `None`: nothing was begun.
     pub(crate) begun: Option<Begun>,
+    /// Replaces `begun` for an encrypted backup. Earlier releases ignore it: they would complete the backup without a MAC.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    signed: Option<Signed>,
+}
+
+/// A [`Begun`] in JSON, with its MAC: resuming from a forged state would produce a valid MAC for a forged manifest.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Signed {
+    text: String,
+    mac: String,
+}
+
+impl State {
+    fn set(&mut self, begun: Option<&Begun>, key: Option<&Key>) -> Result<(), Error> {
+        (self.begun, self.signed) = match (begun, key) {
+            (Some(begun), Some(key)) => {
+                let text = serde_json::to_string(begun).map_err(Error::internal)?;
+                let mac = key.mac(&text);
+                (None, Some(Signed { text, mac }))
+            }
+            _ => (begun.cloned(), None),
+        };
+        Ok(())
+    }
+}
+
+/// An interrupted backup.
+pub(crate) struct Interrupted {
+    pub(crate) begun: Begun,
+    /// Whether it was started with the current key, or without a key if there is none.
+    pub(crate) has_same_key: bool,
 }
 
 /// A backup without an end.
@@ -35,13 +69,14 @@ pub(crate) struct Begun {
 /// The right to make a backup in a place.
 pub(crate) struct Claim<'a> {
     place: &'a Place,
+    key: Option<&'a Key>,
     state: State,
 }
 
 impl<'a> Claim<'a> {
-    /// Gets it, with what somebody else had begun.
+    /// Acquires the claim, and the state of an interrupted backup with it.
     pub(crate) async fn take(
-        place: &'a Place,
+        (place, key): (&'a Place, Option<&'a Key>),
         writer: String,
         now_ms: u64,
     ) -> Result<Claim<'a>, Error> {
@@ -49,30 +84,49 @@ impl<'a> Claim<'a> {
             writer,
             alive_ms: now_ms,
             begun: None,
+            signed: None,
         };
-        if !place.put(FILE, to_file(&state)?, PutMode::Create).await? {
-            let before = place.get(FILE).await?;
-            // One that can't be read says as little as none.
-            let before: Option<State> = before.and_then(|file| serde_json::from_slice(&file).ok());
-            let alive_ms = before.as_ref().map_or(0, |before| before.alive_ms);
-            let silent_ms = now_ms.saturating_sub(alive_ms);
-            if silent_ms < SILENT_MS {
-                return Err(Error::UnderWay {
-                    ago_s: silent_ms / 1000,
-                });
+        if !place.put_new(FILE, to_file(&state)?).await? {
+            let mut before = read(place).await?;
+            if before.is_none() {
+                tokio::time::sleep(FILL_TIME).await;
+                before = read(place).await?;
+            }
+            // A file that stays unreadable is stale, and so is a heartbeat from the far future.
+            if let Some(before) = before {
+                let silent_ms = now_ms.abs_diff(before.alive_ms);
+                if silent_ms < SILENT_MS {
+                    return Err(Error::UnderWay {
+                        ago_s: silent_ms / 1000,
+                    });
+                }
+                (state.begun, state.signed) = (before.begun, before.signed);
             }
             place.delete(FILE).await?;
-            state.begun = before.and_then(|before| before.begun);
-            // Of all who take it up, one does.
-            if !place.put(FILE, to_file(&state)?, PutMode::Create).await? {
+            // Only one of several competing writers succeeds.
+            if !place.put_new(FILE, to_file(&state)?).await? {
                 return Err(Error::UnderWay { ago_s: 0 });
             }
         }
-        Ok(Claim { place, state })
+        Ok(Claim { place, key, state })
     }
 
-    pub(crate) fn begun(&mut self) -> Option<Begun> {
-        self.state.begun.take()
+    pub(crate) fn interrupted(&mut self) -> Option<Interrupted> {
+        let (begun, has_same_key) = match self.state.signed.take() {
+            Some(Signed { text, mac }) => (
+                serde_json::from_str::<Begun>(&text).ok()?,
+                self.key.is_some_and(|key| key.verifies(&text, &mac)),
+            ),
+            None => {
+                let begun = self.state.begun.take()?;
+                let is_plain = self.key.is_none() && begun.manifest.key.is_none();
+                (begun, is_plain)
+            }
+        };
+        begun.manifest.is_well_named().then_some(Interrupted {
+            begun,
+            has_same_key,
+        })
     }
 
     /// Says how far it is, now and then.
@@ -81,27 +135,24 @@ impl<'a> Claim<'a> {
             return Ok(());
         }
         // Somebody has taken it for dead, as a machine that slept for a while is.
-        let there = self.place.get(FILE).await?;
-        let there: Option<State> = there.and_then(|file| serde_json::from_slice(&file).ok());
+        let there = read(self.place).await?;
         if there.is_none_or(|there| there.writer != self.state.writer) {
             return Err(Error::UnderWay { ago_s: 0 });
         }
-        self.state.begun = Some(begun.clone());
+        self.state.set(Some(begun), self.key)?;
         self.state.alive_ms = now_ms;
         self.write().await
     }
 
     /// Lets the next one take it up at once.
     pub(crate) async fn give_up(mut self, begun: Option<Begun>) -> Result<(), Error> {
-        self.state.begun = begun;
+        self.state.set(begun.as_ref(), self.key)?;
         self.state.alive_ms = 0;
         self.write().await
     }
 
     async fn write(&self) -> Result<(), Error> {
-        let file = to_file(&self.state)?;
-        self.place.put(FILE, file, PutMode::Overwrite).await?;
-        Ok(())
+        self.place.put(FILE, to_file(&self.state)?).await
     }
 
     /// Nothing is under way any more.
@@ -110,6 +161,12 @@ impl<'a> Claim<'a> {
     }
 }
 
+/// Returns `None` if the file is missing or malformed.
+async fn read(place: &Place) -> Result<Option<State>, Error> {
+    let file = place.get(FILE).await?;
+    Ok(file.and_then(|file| serde_json::from_slice(&file).ok()))
+}
+
 fn to_file(state: &State) -> Result<Vec<u8>, Error> {
-    serde_json::to_vec(state).map_err(|error| Error::Output(error.into()))
+    serde_json::to_vec(state).map_err(Error::internal)
 }

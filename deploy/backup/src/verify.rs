@@ -1,12 +1,16 @@
 //! Reading backups back.
 
 use caucus_api::backup::Entry;
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
 
 use crate::manifest::Part;
-use crate::{Error, Key, Manifest, Place, part};
+use crate::{Error, Key, Keyring, Manifest, Place, part};
+
+/// Parts that are read at a time: the next one arrives while one is processed.
+const READS: usize = 2;
 
 /// The entries of one part, if it is what it should be.
-pub(crate) async fn read(
+async fn read(
     place: &Place,
     of: &Manifest,
     part: &Part,
@@ -20,28 +24,47 @@ pub(crate) async fn read(
     part::unpack(of, part, found.into(), key)
 }
 
+/// The verified entries of some backups, part by part. All keys and manifests are checked before the first part is read.
+pub(crate) fn entries<'a>(
+    place: &'a Place,
+    backups: &'a [Manifest],
+    keys: &'a Keyring,
+) -> Result<impl Stream<Item = Result<Vec<Entry>, Error>> + 'a, Error> {
+    // `None` marks the end of a backup.
+    let mut steps = Vec::new();
+    for backup in backups {
+        let key = keys.key_of(backup)?;
+        let parts = backup.parts.iter().map(Some).chain([None]);
+        steps.extend(parts.map(|part| (backup, part, key)));
+    }
+    let reads = futures::stream::iter(steps).map(move |(backup, part, key)| async move {
+        match part {
+            Some(part) => Ok((backup, Some(read(place, backup, part, key).await?))),
+            None => Ok::<_, Error>((backup, None)),
+        }
+    });
+    let mut count = 0;
+    Ok(reads.buffered(READS).map(move |step| match step? {
+        (_, Some(entries)) => {
+            count += entries.len() as u64;
+            Ok(entries)
+        }
+        (backup, None) => match std::mem::take(&mut count) {
+            found if found == backup.entries => Ok(Vec::new()),
+            found => Err(backup.damaged(format!(
+                "lists {} entries, but the parts contain {found}",
+                backup.entries
+            ))),
+        },
+    }))
+}
+
 /// Reads all of some backups, and throws it away.
 ///
 /// # Errors
 ///
 /// What is wrong with the first one that can't be restored.
-pub async fn verify(place: &Place, backups: &[Manifest], key: Option<&Key>) -> Result<(), Error> {
-    for backup in backups {
-        part::check_key(backup, key)?;
-        let mut entries = 0;
-        for part in &backup.parts {
-            entries += read(place, backup, part, key).await?.len() as u64;
-        }
-        if entries != backup.entries {
-            return Err(Error::Damaged {
-                backup: backup.id.clone(),
-                file: crate::manifest::FILE.to_owned(),
-                why: format!(
-                    "speaks of {} entries, and there are {entries}",
-                    backup.entries
-                ),
-            });
-        }
-    }
-    Ok(())
+pub async fn verify(place: &Place, backups: &[Manifest], keys: &Keyring) -> Result<(), Error> {
+    let entries = entries(place, backups, keys)?;
+    entries.try_for_each(|_| async { Ok(()) }).await
 }

@@ -14,17 +14,20 @@ use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use caucus_backup::{Error, exceeded_limit};
+use caucus_etcd::check::MAX_REQUEST_BYTES;
 use caucus_etcd::etcdserverpb::RangeRequest;
 use caucus_etcd::mvccpb::KeyValue;
 use caucus_tls::ClientFiles;
 use futures::StreamExt as _;
 use indicatif::{ProgressBar, ProgressStyle};
+use prost::Message as _;
 use serde_json::json;
 use tonic::Code;
 
 use super::snapshot;
 use super::state::State;
-use super::store::{Refused, Store};
+use super::store::{Refused, Store, put_request};
 use crate::endpoints::{Cluster, client_files};
 use crate::fatal::Fatal;
 use crate::output::Form;
@@ -85,7 +88,7 @@ pub(crate) struct Args {
     #[arg(long)]
     follow_compaction: bool,
 
-    /// Only count what there is to copy.
+    /// Check the keys and the target, and count the keys, without writing.
     #[arg(long)]
     dry_run: bool,
 
@@ -143,13 +146,21 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         Some(path) => State::resume(path, new)?,
         None => new,
     };
+    let target = Store::new(&args.cluster.endpoints, args.cluster.tls.files())?;
+    if first.count == 0 && !args.prefix.is_empty() {
+        let prefix = &args.prefix;
+        eprintln!("warning: the source has no keys with the prefix `{prefix}`");
+    }
+    super::warn_of_users(source.users().await);
     if args.dry_run {
+        let reached = target.range(&count(&args.prefix, 0)).await;
+        reached.map_err(|status| target.failure(&status))?;
+        check_limits(&args, &source, state).await?;
         return args.output.print(&json!({
             "keys": first.count,
             "revision": header.revision,
         }));
     }
-    let target = Store::new(&args.cluster.endpoints, args.cluster.tls.files())?;
     let total = match state.after {
         None => first.count,
         // What it said at its beginning, if that can still be read.
@@ -169,6 +180,37 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     copy.progress.set(copy.state.copied);
     copy.all().await?;
     copy.end().await
+}
+
+/// Reads the keys that are left to copy, and fails on the first one that the cluster would refuse for its size.
+async fn check_limits(args: &Args, source: &Store, mut state: State) -> Result<(), Fatal> {
+    loop {
+        let page = RangeRequest {
+            limit: PAGE_KEYS,
+            revision: if args.follow_compaction {
+                0
+            } else {
+                state.revision
+            },
+            ..range(&args.prefix, state.next_key(args.prefix.as_bytes()))
+        };
+        let page = source.range(&page).await;
+        let page = page.map_err(|status| source.failure(&status))?;
+        let is_copied = |pair: &&KeyValue| !args.skip_leased || pair.lease == 0;
+        for pair in page.kvs.iter().filter(is_copied) {
+            let bytes = put_request(pair).encoded_len();
+            let too_long = (bytes > MAX_REQUEST_BYTES).then(|| {
+                format!("the request has {bytes} bytes, and the limit is {MAX_REQUEST_BYTES}")
+            });
+            if let Some(why) = exceeded_limit(&pair.key, pair.value.len()).or(too_long) {
+                return Err(Error::too_large(&pair.key, why).into());
+            }
+        }
+        match page.kvs.last() {
+            Some(last) if page.more => state.advance(&last.key, 0, 0),
+            _ => return Ok(()),
+        }
+    }
 }
 
 fn count(prefix: &str, revision: i64) -> RangeRequest {

@@ -24,3 +24,13 @@ pub(crate) async fn run(command: Command) -> Result<(), Fatal> {
         Command::Zookeeper(args) => zookeeper::run(args).await,
     }
 }
+
+/// Warns that the users of an etcd are not imported.
+fn warn_of_users(users: usize) {
+    if users > 0 {
+        eprintln!(
+            "warning: the source has {users} users; users and roles are not imported, and the keys are open to all clients until \
+             `caucus auth enable`"
+        );
+    }
+}

@@ -12,7 +12,7 @@ use caucus_backup::{Error, Where};
 use caucus_etcd::bolt::{Broken, Database, LeaseRecord, Pairs};
 use caucus_etcd::mvccpb::KeyValue;
 use prost::Message as _;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::backup::Restoration;
 use crate::endpoints::Cluster;
@@ -20,13 +20,22 @@ use crate::fatal::Fatal;
 
 /// Entries that are handed on together.
 const TOGETHER: usize = 1000;
+/// Formats in which snapshots are often stored: the offset of the magic number, the number, and the name.
+const ARCHIVES: [(usize, &[u8], &str); 6] = [
+    (0, b"PK\x03\x04", "zip"),
+    (0, b"\x1f\x8b", "gzip"),
+    (0, b"\x28\xb5\x2f\xfd", "zstd"),
+    (0, b"\xfd7zXZ\0", "xz"),
+    (0, b"BZh", "bzip2"),
+    (257, b"ustar", "tar"),
+];
 
 /// What is to be copied.
 pub(super) struct Wanted<'a> {
     pub(super) file: &'a Path,
     /// Only keys that begin so.
     pub(super) prefix: &'a str,
-    /// Only count them.
+    /// Check the file and the target, and write nothing.
     pub(super) dry_run: bool,
 }
 
@@ -34,48 +43,62 @@ pub(super) struct Wanted<'a> {
 pub(super) async fn run(wanted: Wanted<'_>, cluster: &Cluster) -> Result<Value, Fatal> {
     let named =
         |why: &dyn std::fmt::Display| Fatal::setup(format!("{}: {why}", wanted.file.display()));
-    let mut file = File::open(wanted.file).map_err(|error| named(&error))?;
-    check(&mut file).map_err(|why| named(&why))?;
-    let database = Database::open(file).map_err(|error| named(&error))?;
-    // All of it is read before anything is written.
-    let (mut keys, mut revision) = (0_u64, 0);
+    let database = open(wanted.file).map_err(|why| named(&why))?;
+    let mut revision = 0;
     for entry in of(&database).map_err(|error| named(&error))? {
-        let (at, entry) = entry.map_err(|error| named(&error))?;
-        revision = at.max(revision);
-        let is_wanted = match &entry.kind {
-            Some(Kind::Key(item)) => item.key.starts_with(wanted.prefix.as_bytes()),
-            _ => false,
-        };
-        keys += u64::from(is_wanted);
+        revision = entry.map_err(|error| named(&error))?.0.max(revision);
     }
-    if wanted.dry_run {
-        return Ok(json!({ "keys": keys, "revision": revision }));
-    }
-    let entries = of(&database).map_err(|error| named(&error))?;
-    let entries = Some(entries).into_iter().flatten();
-    let mut entries = entries.map(|entry| {
-        let entry = entry.map(|(_, entry)| entry);
-        entry.map_err(|error| Error::Cluster(error.to_string()))
-    });
-    let some = std::iter::from_fn(|| {
-        let some: Result<Vec<Entry>, Error> = entries.by_ref().take(TOGETHER).collect();
-        some.map(|some| (!some.is_empty()).then_some(some))
-            .transpose()
-    });
-    let into = Where {
-        prefix: wanted.prefix.to_owned().into(),
-        to: None,
-    };
-    let stream = futures::stream::iter(some);
     let restoration = Restoration {
+        source: &wanted.file.display().to_string(),
+        wanted: Where {
+            prefix: wanted.prefix.to_owned().into(),
+            to: None,
+        },
         known: wanted.prefix.is_empty().then_some(revision),
-        prefix: wanted.prefix,
         revision,
+        if_empty: None,
+        if_occupied: "import into an empty cluster, or select other keys with --prefix",
+        dry_run: wanted.dry_run,
     };
-    let written = restoration.write(cluster, async |remote| {
-        caucus_backup::write((stream, u64::MAX), &into, remote).await
+    let done = restoration.run(cluster, async |into, target| {
+        let broken = |error: Broken| Error::Cluster(named(&error).message);
+        let entries = of(&database).map_err(broken)?;
+        let mut entries = entries.map(|entry| entry.map(|(_, entry)| entry).map_err(broken));
+        let some = std::iter::from_fn(|| {
+            let some: Result<Vec<Entry>, Error> = entries.by_ref().take(TOGETHER).collect();
+            some.map(|some| (!some.is_empty()).then_some(some))
+                .transpose()
+        });
+        caucus_backup::write((futures::stream::iter(some), u64::MAX), into, target).await
     });
-    written.await
+    let done = done.await?;
+    let users = database.bucket("authUsers").ok().flatten();
+    super::warn_of_users(users.map_or(0, |users| users.map_while(Result::ok).count()));
+    Ok(done)
+}
+
+fn open(path: &Path) -> Result<Database, String> {
+    if path.is_dir() {
+        return Err(
+            "this is a directory; the database of a stopped member is member/snap/db in its data directory"
+                .to_owned(),
+        );
+    }
+    let mut file = File::open(path).map_err(|error| error.to_string())?;
+    let mut start = Vec::new();
+    let read = (&file).take(512).read_to_end(&mut start);
+    read.and_then(|_| file.rewind())
+        .map_err(|error| error.to_string())?;
+    let is_format = |(at, magic, _): &&(usize, &[u8], &str)| {
+        start.get(*at..).is_some_and(|rest| rest.starts_with(magic))
+    };
+    if let Some((_, _, format)) = ARCHIVES.iter().find(is_format) {
+        return Err(format!(
+            "this is a {format} file: unpack it and import the snapshot in it"
+        ));
+    }
+    check(&mut file)?;
+    Database::open(file).map_err(|error| error.to_string())
 }
 
 /// A file that `etcdctl` has saved ends with a checksum; the file of a member doesn't.

@@ -7,8 +7,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use caucus_etcd::etcdserverpb::auth_client::AuthClient;
 use caucus_etcd::etcdserverpb::kv_client::KvClient;
-use caucus_etcd::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
+use caucus_etcd::etcdserverpb::{AuthUserListRequest, PutRequest, RangeRequest, RangeResponse};
 use caucus_etcd::mvccpb::KeyValue;
 use caucus_tls::{ClientFiles, Connector, Stream, root_cause};
 use futures::future::BoxFuture;
@@ -23,6 +24,7 @@ use crate::fatal::Fatal;
 
 /// As large as etcd's own client takes.
 const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
+const USERS_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -37,7 +39,7 @@ pub(super) struct Refused {
 /// One store.
 pub(super) struct Store {
     urls: Vec<String>,
-    clients: Vec<KvClient<Channel>>,
+    channels: Vec<Channel>,
     /// The one in use.
     at: AtomicUsize,
 }
@@ -57,7 +59,7 @@ impl Store {
             }
             false => None,
         };
-        let client = |url: &String| {
+        let channel = |url: &String| {
             let whole = match url.contains("://") {
                 true => url.clone(),
                 false => format!("http://{url}"),
@@ -65,22 +67,39 @@ impl Store {
             let endpoint = Endpoint::from_shared(whole);
             let endpoint = endpoint.map_err(|error| Fatal::setup(format!("{url}: {error}")))?;
             let dialer = Dialer(tls.clone().filter(|_| url.starts_with("https://")));
-            let client = KvClient::new(endpoint.connect_with_connector_lazy(dialer));
-            Ok(client.max_decoding_message_size(ANSWER_BYTES_MAX))
+            Ok(endpoint.connect_with_connector_lazy(dialer))
         };
         Ok(Store {
-            clients: urls.iter().map(client).collect::<Result<_, Fatal>>()?,
+            channels: urls.iter().map(channel).collect::<Result<_, Fatal>>()?,
             urls,
             at: AtomicUsize::new(0),
         })
     }
 
+    fn channel(&self, at: usize) -> Channel {
+        self.channels[at % self.channels.len()].clone()
+    }
+
+    fn client(&self, at: usize) -> KvClient<Channel> {
+        KvClient::new(self.channel(at)).max_decoding_message_size(ANSWER_BYTES_MAX)
+    }
+
+    /// The number of users; 0 if the store does not report them.
+    pub(super) async fn users(&self) -> usize {
+        let mut client = AuthClient::new(self.channel(self.at.load(Ordering::Relaxed)));
+        let list = client.user_list(AuthUserListRequest::default());
+        match tokio::time::timeout(USERS_TIMEOUT, list).await {
+            Ok(Ok(list)) => list.into_inner().users.len(),
+            Ok(Err(_)) | Err(_) => 0,
+        }
+    }
+
     /// Asks each address until one answers.
     pub(super) async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Status> {
         let mut last = Status::unavailable("there is no address");
-        for _ in 0..self.clients.len() {
+        for _ in 0..self.channels.len() {
             let at = self.at.load(Ordering::Relaxed);
-            let mut client = self.clients[at % self.clients.len()].clone();
+            let mut client = self.client(at);
             match client.range(request.clone()).await {
                 Ok(answer) => return Ok(answer.into_inner()),
                 Err(status) if may_pass(&status) => last = status,
@@ -95,13 +114,8 @@ impl Store {
         let (begun, mut pause) = (Instant::now(), PAUSE_MIN);
         loop {
             let at = self.at.load(Ordering::Relaxed);
-            let mut client = self.clients[at % self.clients.len()].clone();
-            let put = PutRequest {
-                key: pair.key.clone(),
-                value: pair.value.clone(),
-                ..PutRequest::default()
-            };
-            let status = match client.put(put).await {
+            let mut client = self.client(at);
+            let status = match client.put(put_request(&pair)).await {
                 Ok(_) => return Ok(()),
                 Err(status) => status,
             };
@@ -134,6 +148,15 @@ impl Store {
             None => status.message().to_owned(),
         };
         Fatal::failed(format!("{urls}: {:?}: {why}", status.code()))
+    }
+}
+
+/// The request that copies a key.
+pub(super) fn put_request(pair: &KeyValue) -> PutRequest {
+    PutRequest {
+        key: pair.key.clone(),
+        value: pair.value.clone(),
+        ..PutRequest::default()
     }
 }
 

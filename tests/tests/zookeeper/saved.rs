@@ -68,5 +68,36 @@ fn a_tree_comes_back_from_a_backup() {
     drop(cluster);
     let cluster = Cluster::start(Options::nodes(1));
     run_at(&cluster.endpoints(), &format!("restore {folder}")[..]).succeeds();
+    refuses_parts_of_a_tree(&cluster, &folder);
     run(look(&address(&cluster, 1)));
+}
+
+/// The backup has `/b` until its last change, and the cluster does not have it.
+fn refuses_parts_of_a_tree(cluster: &Cluster, folder: &str) {
+    let backups = caucus_tests::process::run(&format!("backup list {folder} -o json")).json();
+    let first = backups[0]["backup"].as_str().expect("a name");
+    let restore = |options: &str| {
+        let restore = format!("restore {folder} {first} {options}");
+        run_at(&cluster.endpoints(), &restore[..])
+    };
+    for options in [
+        "--prefix /@zk/main/b",
+        "--prefix /@zk/main/b --dry-run",
+        "--prefix /@zk/main/a --to-prefix /@zk/main/c",
+        "--prefix /@zk/main/a --to-prefix /@zk/other/a",
+        "--prefix /@zk/main/ --to-prefix /@zk/main/below/",
+    ] {
+        restore(options).fails(2, &["as a whole", "--prefix /@zk/main/"]);
+    }
+    // The nodes refuse it too, for the command line of an earlier release.
+    let begin = serde_json::json!({ "above": 0, "prefix": "/@zk/main/b" });
+    let begun = cluster.client(1).post("/v1/restore/begin", &begin);
+    assert_eq!(begun.problem_code(), "invalid_request");
+    // Both alternatives that the error names work.
+    restore("--prefix /@zk/main/ --to-prefix /@zk/copy/").succeeds();
+    restore("--prefix /@zk/main/b --to-prefix /plain").succeeds();
+    for key in ["/@zk/copy/b", "/plain"] {
+        let value = run_at(&cluster.endpoints(), &["kv", "get", key]).succeeds();
+        assert_eq!(value, "/b");
+    }
 }

@@ -17,7 +17,7 @@ use caucus_accounts::{Access, Duty};
 use caucus_api::backup::{self, Kind, MEDIA_TYPE};
 use caucus_api::range::prefix_end;
 use caucus_api::shard::{Delete, Item, Put, Write};
-use caucus_api::{WriteAction, limits};
+use caucus_api::{WriteAction, limits, znode};
 use caucus_ring::Revision;
 use caucus_router::{Error, Listing, Op, Reason};
 use futures::future::BoxFuture;
@@ -59,6 +59,9 @@ struct Begin {
     /// Only keys with this prefix must not be there yet.
     #[serde(default)]
     prefix: String,
+    /// Performs the checks and changes nothing.
+    #[serde(default)]
+    dry_run: bool,
 }
 
 pub(super) fn operations() -> Vec<Operation> {
@@ -66,11 +69,11 @@ pub(super) fn operations() -> Vec<Operation> {
     let begin = "Prepares an empty store for what a backup has";
     let restore = "Puts and deletes keys as a backup has them";
     let saved = fields()
-        .texts("backup time kind")
+        .texts("backup time kind cluster?")
         .numbers("revision entries bytes stored_bytes")
         .booleans("encrypted");
     let saved = fields()
-        .texts("place?")
+        .texts("place? cluster? failure?")
         .numbers("every_minutes?")
         .list("backups", saved.named("Backup"));
     let list = "What the cluster has saved of itself";
@@ -145,12 +148,22 @@ async fn prepare(
     payload: &mut Payload,
     deadline: Instant,
 ) -> Result<Answer, Problem> {
-    let Begin { above, prefix } = body::parse(&payload.read().await?)?;
+    let Begin {
+        above,
+        prefix,
+        dry_run,
+    } = body::parse(&payload.read().await?)?;
     let end = prefix_end(prefix.as_bytes()).unwrap_or_default();
     let asks = Asks::Range(Access::Write, prefix.as_bytes(), &end);
     router.allow(asks, deadline).await?;
     if above > REVISION_MAX {
         return Err(invalid(format!("revisions go up to {REVISION_MAX}")));
+    }
+    // Child counts and sequence numbers are in other records, which a partial restore would leave wrong.
+    if znode::root_of(prefix.as_bytes()).is_some_and(|root| root.len() < prefix.len()) {
+        return Err(invalid(format!(
+            "`{prefix}` is inside a ZooKeeper tree, which can only be restored as a whole"
+        )));
     }
     let map = router.map().ok_or_else(no_map)?;
     if map.under_way().level < LEVEL {
@@ -174,6 +187,8 @@ async fn prepare(
     let mut revision = page.revision;
     if above > 0 {
         router.allow(Asks::Duty(Duty::Admin), deadline).await?;
+    }
+    if above > 0 && !dry_run {
         revision = router.skip_to(Revision(above), deadline).await?;
         match router.compact(revision, deadline).await {
             // Somebody has begun before, and it came to nothing.
@@ -242,7 +257,10 @@ async fn put_all(
 fn put_of(item: Item) -> Result<Write, Problem> {
     let record = item.record.unwrap_or_default();
     if record.value.len() > limits::VALUE_BYTES_MAX {
-        return Err(Problem::new(Code::ValueTooLarge, "a value is too large"));
+        let key = String::from_utf8_lossy(&item.key[..item.key.len().min(limits::KEY_BYTES_MAX)]);
+        let (bytes, limit) = (record.value.len(), limits::VALUE_BYTES_MAX);
+        let why = format!("the value of `{key}` has {bytes} bytes, and the limit is {limit}");
+        return Err(Problem::new(Code::ValueTooLarge, why));
     }
     let put = Put {
         value: record.value,

@@ -16,7 +16,7 @@ export async function show(page) {
 }
 
 /** @param {any} answer */
-function draw({ place, every_minutes: minutes, backups }) {
+function draw({ place, every_minutes: minutes, backups, cluster, failure }) {
   if (!place) {
     return [
       h(
@@ -29,15 +29,19 @@ function draw({ place, every_minutes: minutes, backups }) {
       same('caucus backup create /backups/caucus'),
     ];
   }
-  const newest = backups.at(-1);
+  const isOwn = (/** @type {any} */ backup) => !cluster || backup.cluster === cluster;
+  const newest = backups.filter(isOwn).at(-1);
   const age = newest ? Date.now() - Date.parse(newest.time) : Infinity;
-  const state = age > LATE * minutes * 60_000 ? badge('late', 'bad') : badge('in time', 'good');
+  const timely = age > LATE * minutes * 60_000 ? badge('late', 'bad') : badge('in time', 'good');
+  const state = failure ? badge('failing', 'bad') : timely;
+  const cause = failure ? ` The last attempt failed: ${failure}` : '';
   return [
-    h('p', null, state, ` Every ${minutes} minutes what has changed is saved to `, h('code', null, place), '.'),
+    h('p', null, state, ` Every ${minutes} minutes an incremental backup is written to `, h('code', null, place), '.', cause),
     table(
       'Newest first. The store can be restored as of any revision from the first to the last',
       [
         { head: 'Time', cell: (backup) => moment(Date.parse(backup.time)) },
+        { head: 'Cluster', cell: (backup) => (isOwn(backup) ? 'this one' : backup.cluster.slice(0, 8)) },
         { head: 'Holds', cell: (backup) => (backup.kind === 'full' ? 'everything' : 'changes') },
         { head: 'Up to revision', isNumber: true, cell: (backup) => backup.revision },
         { head: 'Entries', isNumber: true, cell: (backup) => backup.entries },

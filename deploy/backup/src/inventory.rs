@@ -1,0 +1,204 @@
+//! The backups in a destination, by cluster: which one a restore uses, and which ones have expired. Pure.
+//!
+//! Clocks never decide between two backups. The backups of one cluster are ordered by revision, and the backups of different
+//! clusters are not ordered at all.
+
+use crate::{Chain, Error, Kind, Manifest, Name, When};
+
+/// A folder with a backup's name whose manifest cannot be used.
+#[derive(Debug)]
+pub struct Unreadable {
+    /// The name of the folder.
+    pub name: String,
+    /// The cause.
+    pub error: Error,
+}
+
+/// The content of a destination.
+#[derive(Debug, Default)]
+pub struct Inventory {
+    /// Grouped by cluster, and ordered by revision within a cluster.
+    backups: Vec<Manifest>,
+    unreadable: Vec<Unreadable>,
+}
+
+impl Inventory {
+    pub(crate) fn new(found: impl Iterator<Item = Result<Manifest, Unreadable>>) -> Inventory {
+        let mut inventory = Inventory::default();
+        let mut all = Vec::new();
+        for one in found {
+            match one {
+                Ok(backup) => all.push(backup),
+                Err(unreadable) => inventory.unreadable.push(unreadable),
+            }
+        }
+        all.sort_by_cached_key(|backup| (backup.cluster.clone(), Name::parse(&backup.id)));
+        let mut clusters: Vec<&[Manifest]> = all.chunk_by(same_cluster).collect();
+        // This order is only for display.
+        clusters.sort_by_key(|backups| backups[0].time_ms);
+        inventory.backups = clusters.concat();
+        inventory
+    }
+
+    /// All readable backups, grouped by cluster and ordered by revision within a cluster.
+    pub fn backups(&self) -> &[Manifest] {
+        &self.backups
+    }
+
+    /// The backups whose manifests cannot be used.
+    pub fn unreadable(&self) -> &[Unreadable] {
+        &self.unreadable
+    }
+
+    /// The backups of each cluster. No slice is empty.
+    pub fn clusters(&self) -> impl Iterator<Item = &[Manifest]> {
+        self.backups.chunk_by(same_cluster)
+    }
+
+    /// The backups of the cluster with this ID.
+    pub fn of(&self, cluster: &str) -> &[Manifest] {
+        let mut clusters = self.clusters();
+        let found = clusters.find(|backups| backups[0].cluster == cluster);
+        found.unwrap_or_default()
+    }
+
+    /// The backups of the one cluster whose ID starts with `prefix`.
+    ///
+    /// # Errors
+    ///
+    /// No cluster matches, or several do.
+    pub fn matching(&self, prefix: &str) -> Result<&[Manifest], Error> {
+        let matches = |backups: &&[Manifest]| backups[0].cluster.starts_with(prefix);
+        match self.clusters().filter(matches).collect::<Vec<_>>()[..] {
+            [backups] => Ok(backups),
+            [] => Err(Error::NoBackup(format!(
+                "of a cluster `{prefix}`: see `caucus backup list`"
+            ))),
+            _ => Err(self.ambiguous()),
+        }
+    }
+
+    /// The backup with this name.
+    ///
+    /// # Errors
+    ///
+    /// It does not exist, or its manifest cannot be used.
+    pub fn named(&self, name: &str) -> Result<&Manifest, Error> {
+        if let Some(unreadable) = self.unreadable.iter().find(|one| one.name == name) {
+            return Err(unreadable.error.clone());
+        }
+        let found = self.backups.iter().find(|backup| backup.id == name);
+        found.ok_or_else(|| Error::no_such_backup(name))
+    }
+
+    fn names(&self) -> impl Iterator<Item = &str> {
+        let unreadable = self.unreadable.iter().map(|one| &*one.name);
+        self.backups.iter().map(|one| &*one.id).chain(unreadable)
+    }
+
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        self.names().any(|other| other == name)
+    }
+
+    /// The number for a new backup with the revision, kind and cluster of `first`.
+    pub(crate) fn next_number(&self, first: &Name) -> u32 {
+        let names = self.names().filter_map(Name::parse);
+        let taken = names.filter_map(|name| {
+            let number = name.number;
+            (Name { number: 1, ..name } == *first).then_some(number)
+        });
+        taken.max().map_or(1, |number| number.saturating_add(1))
+    }
+
+    /// The chain that ends with the named backup.
+    ///
+    /// # Errors
+    ///
+    /// The backup, or one that it builds on, is missing or unreadable.
+    pub fn chain_to(&self, name: &str) -> Result<Chain, Error> {
+        let backups = self.of(&self.named(name)?.cluster);
+        let mut up_to = backups.split_inclusive(|backup| backup.id == name);
+        Chain::to(up_to.next().unwrap_or_default(), When::Latest)
+    }
+
+    /// The chain to a state. `cluster` is the start of a cluster ID; without it, only one cluster may have that state.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::SeveralClusters`], [`Error::NewestUnreadable`], or no chain reaches the state.
+    pub fn chain(&self, cluster: Option<&str>, when: When) -> Result<Chain, Error> {
+        if self.backups.is_empty() {
+            let cause = self.unreadable.last().map(|one| one.error.clone());
+            return Err(cause.unwrap_or_else(|| Error::NoBackup("there".to_owned())));
+        }
+        let backups = match cluster {
+            Some(prefix) => self.matching(prefix)?,
+            None => self.only_cluster(when)?,
+        };
+        let chain = Chain::to(backups, when)?;
+        // Falling back to an older backup loses data, so it requires that backup's name.
+        let last = chain.last();
+        let is_newer = |one: &&Unreadable| {
+            Name::parse(&one.name).is_some_and(|name| {
+                last.cluster.starts_with(&name.cluster) && name.revision > last.revision
+            })
+        };
+        let is_newest = match when {
+            When::Latest | When::Time(_) => backups.last() == Some(last),
+            When::Revision(_) => false,
+        };
+        match self.unreadable.iter().rfind(is_newer) {
+            Some(newer) if is_newest => Err(Error::NewestUnreadable {
+                cause: Box::new(newer.error.clone()),
+                intact: last.id.clone(),
+            }),
+            _ => Ok(chain),
+        }
+    }
+
+    fn only_cluster(&self, when: When) -> Result<&[Manifest], Error> {
+        let mut clusters: Vec<&[Manifest]> = self.clusters().collect();
+        if clusters.len() > 1 {
+            clusters.retain(|backups| match when {
+                When::Latest => true,
+                When::Time(time_ms) => backups.iter().any(|backup| backup.time_ms <= time_ms),
+                When::Revision(revision) => {
+                    (backups[0].revision..=backups[backups.len() - 1].revision).contains(&revision)
+                }
+            });
+        }
+        match clusters[..] {
+            [backups] => Ok(backups),
+            _ => Err(self.ambiguous()),
+        }
+    }
+
+    fn ambiguous(&self) -> Error {
+        let describe = |backups: &[Manifest]| {
+            let last = &backups[backups.len() - 1];
+            let entries = backups.iter().map(|backup| backup.entries);
+            let entries = entries.fold(0, u64::saturating_add);
+            let (cluster, revision, time) = (&last.cluster, last.revision, last.time());
+            format!("{cluster} ({entries} entries up to revision {revision}, {time})")
+        };
+        Error::SeveralClusters(self.clusters().map(describe).collect::<Vec<_>>().join(", "))
+    }
+}
+
+fn same_cluster(one: &Manifest, other: &Manifest) -> bool {
+    one.cluster == other.cluster
+}
+
+/// The backups that no restore to `time_ms` or later needs. `backups` are in the order of an [`Inventory`]; each cluster keeps
+/// its last full backup before that time, and all that follow it.
+pub fn expired(backups: &[Manifest], time_ms: u64) -> Vec<&Manifest> {
+    let mut expired = Vec::new();
+    for backups in backups.chunk_by(same_cluster) {
+        let is_base = |backup: &Manifest| backup.kind == Kind::Full && backup.time_ms <= time_ms;
+        let base = backups.iter().rposition(is_base).unwrap_or(0);
+        expired.extend(&backups[..base]);
+    }
+    // After a clock has been set back, a recent backup can precede one that looks old.
+    expired.retain(|backup| backup.time_ms <= time_ms);
+    expired
+}

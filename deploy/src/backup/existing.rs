@@ -1,0 +1,61 @@
+//! A destination that must exist already, because a command reads it.
+
+use std::path::Path;
+
+use caucus_backup::{Inventory, Name, Place};
+
+use crate::fatal::Fatal;
+
+/// An open destination.
+pub(super) struct Existing {
+    pub(super) place: Place,
+    /// The backup that the address ends with, if it has the form `PLACE/BACKUP`.
+    pub(super) backup: Option<String>,
+}
+
+impl Existing {
+    pub(super) fn open(address: &str) -> Result<Existing, Fatal> {
+        let (place, backup) = match Place::check(address)? {
+            Some(folder) => split_folder(address, &folder)?,
+            None => match address.trim_end_matches('/').rsplit_once('/') {
+                Some((above, name)) if Name::parse(name).is_some() => {
+                    (above.to_owned(), Some(name.to_owned()))
+                }
+                _ => (address.to_owned(), None),
+            },
+        };
+        Ok(Existing {
+            place: Place::open(&place)?,
+            backup,
+        })
+    }
+}
+
+fn split_folder(address: &str, folder: &Path) -> Result<(String, Option<String>), Fatal> {
+    let refused = |why: &str| Fatal::setup(format!("{address}: {why}"));
+    let path = folder.canonicalize().map_err(|error| match error.kind() {
+        std::io::ErrorKind::NotFound => refused("there is no such folder"),
+        _ => refused(&error.to_string()),
+    })?;
+    if !path.is_dir() {
+        return Err(refused(
+            "this is a file, not a folder: unpack an archive with `tar -xf FILE -C FOLDER` and give the folder; for a snapshot of \
+             etcd, use `caucus import etcd --snapshot`",
+        ));
+    }
+    let name = path.file_name().and_then(|name| name.to_str());
+    let name = name.filter(|name| Name::parse(name).is_some());
+    Ok(match (path.parent(), name) {
+        (Some(above), Some(name)) if path.join("manifest.json").exists() => {
+            (above.display().to_string(), Some(name.to_owned()))
+        }
+        _ => (address.to_owned(), None),
+    })
+}
+
+/// Prints a warning for each backup that is skipped because its manifest is unreadable.
+pub(super) fn warn_of_unreadable(inventory: &Inventory) {
+    for unreadable in inventory.unreadable() {
+        eprintln!("warning: {}", unreadable.error);
+    }
+}

@@ -1,0 +1,135 @@
+//! Destinations that fail. Each S3 test has explicit credentials and an endpoint of its own on loopback.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpListener;
+use std::process::Command;
+use std::thread;
+
+use caucus_tests::metrics::Scrape;
+use caucus_tests::process::{Finished, command, command_behind, finish, run, run_at};
+use caucus_tests::strace::Strace;
+use caucus_tests::wait::{LIMIT, wait_for, wait_until};
+use caucus_tests::{Cluster, Options, say_skipped};
+
+fn list_bucket(endpoint: &str, more: &[(&str, &str)]) -> Finished {
+    let mut list = command("backup list s3://bucket/März");
+    list.env_clear()
+        .env("AWS_ACCESS_KEY_ID", "id\n")
+        .env("AWS_SECRET_ACCESS_KEY", "secret\n")
+        .env("AWS_ENDPOINT", endpoint)
+        .env("AWS_ALLOW_HTTP", "true");
+    finish(list.envs(more.iter().copied()))
+}
+
+/// Refuses one request as S3 does, and returns its head.
+fn refuse(listener: &TcpListener) -> String {
+    listener.set_nonblocking(true).expect("a socket");
+    let (mut stream, _) = wait_for("a request", LIMIT, || listener.accept().ok());
+    stream.set_read_timeout(Some(LIMIT)).expect("a socket");
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        let mut byte = [0];
+        stream.read_exact(&mut byte).expect("a request");
+        head.extend(byte);
+    }
+    let body = "<Error><Message>Access Denied</Message></Error>";
+    let length = body.len();
+    let response = format!("HTTP/1.1 403 Forbidden\r\ncontent-length: {length}\r\n\r\n{body}");
+    stream.write_all(response.as_bytes()).expect("a socket");
+    String::from_utf8_lossy(&head).into_owned()
+}
+
+#[test]
+fn s3_errors_name_their_cause() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = listener.local_addr().expect("a port").to_string();
+    let endpoint = format!("http://{address}");
+    let head = thread::scope(|scope| {
+        let server = scope.spawn(|| refuse(&listener));
+        list_bucket(&endpoint, &[]).fails(1, &["s3://bucket/März", "Access Denied"]);
+        server.join().expect("no panic")
+    });
+    assert!(head.contains("Credential=id/"), "{head}");
+    assert!(head.contains("prefix=M%C3%A4rz"), "{head}");
+    list_bucket(&address, &[]).fails(2, &["AWS_ENDPOINT", "https://HOST"]);
+
+    let empty = tempfile::tempdir().expect("a folder");
+    let no_roots = [("SSL_CERT_DIR", empty.path().to_str().expect("a path"))];
+    list_bucket(&endpoint, &no_roots).fails(2, &["No CA certificates"]);
+}
+
+/// Waits until the only node has failed a backup, and returns the logged cause.
+fn failure(cluster: &Cluster) -> String {
+    let line = wait_for("a backup to fail", LIMIT, || {
+        let log = cluster.said(1);
+        let line = log.lines().find(|line| line.contains("backup failed"));
+        line.map(str::to_owned)
+    });
+    let metrics = Scrape::of(&mut cluster.client(1));
+    assert!(metrics.sum("caucus_backup_failures_total", &[]) >= 1.0);
+    assert!(metrics.sum("caucus_backup_success_time_seconds", &[]) > 0.0);
+    run_at(&cluster.endpoints(), "kv put /served 1").succeeds();
+    line
+}
+
+#[test]
+fn no_backup_error_stops_or_blocks_a_node() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let at = |name: &str| dir.path().join(name).display().to_string();
+    let to = |name: &str| Options::nodes(1).set(&format!("backup.to={}", at(name)));
+    std::fs::write(at("file"), "").expect("it can be written");
+    assert!(failure(&Cluster::start(to("file/below"))).contains("Not a directory"));
+
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = listener.local_addr().expect("a port").to_string();
+    let bucket = Options::nodes(1)
+        .set("backup.to=s3://bucket/caucus")
+        .env("AWS_ACCESS_KEY_ID", "id")
+        .env("AWS_SECRET_ACCESS_KEY", "secret")
+        .env("AWS_ENDPOINT", &address);
+    assert!(failure(&Cluster::start(bucket)).contains("AWS_ENDPOINT"));
+
+    let with_key = |name: &str| to("backups").set(&format!("backup.key_file={}", at(name)));
+    let cluster = Cluster::start(with_key("missing"));
+    assert!(failure(&cluster).contains("backup.key_file"));
+    let listed = cluster.client(1).get("/v1/backups").done();
+    assert_eq!(listed["backups"].as_array().map(Vec::len), Some(0));
+    let cause = listed["failure"].as_str().unwrap_or_default();
+    assert!(cause.contains("backup.key_file"), "{listed}");
+    drop(cluster);
+
+    // Opening a FIFO blocks for ever, as a hung file server does.
+    finish(Command::new("mkfifo").arg(at("hung"))).succeeds();
+    let mut cluster = Cluster::start(with_key("hung"));
+    wait_until("the node to start a backup", LIMIT, || {
+        Scrape::of(&mut cluster.client(1)).sum("caucus_backup_success_time_seconds", &[]) > 0.0
+    });
+    run_at(&cluster.endpoints(), "kv put /served 1").succeeds();
+    cluster.down();
+}
+
+#[test]
+fn a_folder_needs_no_hard_links() {
+    if !Strace::is_here() {
+        return say_skipped("there is no strace");
+    }
+    let cluster = Cluster::start(Options::nodes(1));
+    let folder = cluster.dir().join("backups").display().to_string();
+    let strace = "strace -f -o /dev/null -e trace=linkat -e inject=linkat:error=EPERM";
+    let strace: Vec<String> = strace.split(' ').map(str::to_owned).collect();
+    let endpoints = cluster.endpoints();
+    let create = ["backup", "create", &folder, "--endpoints", &endpoints];
+    finish(&mut command_behind(&strace, &create)).succeeds();
+    run(&format!("backup verify {folder}")).succeeds();
+}
+
+#[test]
+fn mistaken_destinations_get_advice() {
+    let dir = tempfile::tempdir().expect("a folder");
+    std::fs::write(dir.path().join("caucus.tar"), "").expect("it can be written");
+    let run = |words: &str| finish(command(words).current_dir(dir.path()));
+    run("restore caucus.tar").fails(2, &["tar -xf"]);
+    run("backup list s3:/bucket/x").fails(2, &["`://`"]);
+    run("backup create ~/backups --endpoints http://127.0.0.1:0").fails(2, &["expands `~`"]);
+    assert_eq!(std::fs::read_dir(dir.path()).expect("a folder").count(), 1);
+}

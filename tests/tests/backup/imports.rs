@@ -1,0 +1,61 @@
+//! `caucus import etcd`: a dry run fails where the import would, and errors name the remedy.
+
+use std::path::Path;
+
+use caucus_etcd::bolt::Plan;
+use caucus_tests::process::{command, feed, run_at};
+use caucus_tests::{Cluster, Options};
+
+type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
+
+/// Writes a snapshot of etcd with one user, in which `/key` has had values of these sizes.
+fn snapshot(file: &Path, sizes: &[usize]) -> String {
+    let version = |(size, revision): (&usize, u64)| {
+        // An `mvccpb.KeyValue`: field 1 is the key, field 5 the value with its length as a varint.
+        let mut pair = b"\x0a\x04/key\x2a".to_vec();
+        pair.extend([0, 7].map(|shift| (size >> shift) as u8 | 0x80));
+        pair.push((size >> 14) as u8);
+        pair.resize(pair.len() + size, b'x');
+        ([&revision.to_be_bytes()[..], b"_", &[0; 8]].concat(), pair)
+    };
+    let keys: Pairs = sizes.iter().zip(2..).map(version).collect();
+    let users: Pairs = vec![(b"root".to_vec(), Vec::new())];
+    let plan = Plan::new(vec![("authUsers", &users), ("key", &keys)]);
+    let mut out = std::fs::File::create(file).expect("it can be written");
+    plan.write(&mut out).expect("it can be written");
+    file.display().to_string()
+}
+
+#[test]
+fn a_dry_run_fails_where_the_import_would() {
+    let cluster = Cluster::start(Options::nodes(1));
+    let (dir, endpoints) = (cluster.dir(), cluster.endpoints());
+    let import = |words: &str| run_at(&endpoints, &format!("import etcd {words}"));
+    let large = snapshot(&dir.join("large.db"), &[2_000_000]);
+    let good = snapshot(&dir.join("good.db"), &[2_000_000, 10]);
+    let planned = import(&format!("--snapshot {good} --dry-run -o json")).json();
+    assert_eq!(planned["keys"], 1, "{planned}");
+    import(&format!("--snapshot {good}")).says(0, &["1 users", "not imported"]);
+    for dry_run in ["", "--dry-run"] {
+        let import = |words: &str| import(&format!("--snapshot {words} {dry_run}"));
+        import(&large).fails(1, &["`/key`", "2000000 bytes"]);
+        import(&good).fails(1, &["there are keys already"]);
+        import(&format!("{good} --prefix /none")).fails(2, &["no keys with the prefix"]);
+    }
+
+    import(&format!("--snapshot {}", dir.display())).fails(2, &["member/snap/db"]);
+    for (format, start) in [("zip", &b"PK\x03\x04"[..]), ("gzip", b"\x1f\x8b\x08")] {
+        let file = dir.join(format);
+        std::fs::write(&file, start).expect("it can be written");
+        import(&format!("--snapshot {}", file.display())).fails(2, &[format, "unpack"]);
+    }
+
+    // The cluster itself serves as a running etcd. The value fits the HTTP API, but not one request of etcd's with its key.
+    let value = vec![b'x'; caucus_api::limits::VALUE_BYTES_MAX];
+    let put = format!("kv put /too/large - --endpoints {endpoints}");
+    feed(&mut command(&put), &value).succeeds();
+    run_at(&endpoints, "user set ann --new-password secret").succeeds();
+    let from = format!("--from {endpoints} --dry-run");
+    import(&from).says(1, &["`/too/large`", "limit"]);
+    import(&format!("{from} --prefix /key")).says(0, &["1 users"]);
+}
