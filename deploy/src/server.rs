@@ -184,12 +184,15 @@ fn serve(layers: Layers) -> Result<(), Fatal> {
         threads => _ = runtime.worker_threads(threads as usize),
     }
     let runtime = runtime.enable_all().build().map_err(Fatal::failed)?;
-    runtime.block_on(Box::pin(async {
+    let ended = runtime.block_on(Box::pin(async {
         let stop = node::Stop::default();
         stop_on_signal(stop.clone()).map_err(Fatal::failed)?;
         tokio::spawn(supervisor::show_life());
         Ok(node::run(config, stop).await?)
-    }) as BoxFuture<'_, Result<(), Fatal>>)
+    }) as BoxFuture<'_, Result<(), Fatal>>);
+    // Dropping the runtime would wait for ever for a backup that is blocked on a hung file server.
+    runtime.shutdown_timeout(std::time::Duration::from_secs(10));
+    ended
 }
 
 /// SIGTERM lets the node leave: its leads first, then its clients. SIGINT stops it in good order without that. The second

@@ -92,6 +92,9 @@ impl Zookeeper {
 
 impl Backup {
     fn validate(&self) -> Result<(), String> {
+        if !self.to.is_empty() {
+            caucus_backup::Place::check(&self.to).map_err(|error| format!("backup.to: {error}"))?;
+        }
         within("backup.every_minutes", self.every_minutes, 1, 7 * 24 * 60)?;
         within("backup.full_every_hours", self.full_every_hours, 1, 90 * 24)?;
         within("backup.keep_days", self.keep_days, 0, 100 * 365)

@@ -143,7 +143,7 @@ pub(crate) async fn run(config: Checked, stop: Stop) -> Result<(), NodeError> {
         storage_id: data_dir.storage_id().into(),
         net: encrypted::net(&config.tls, TcpNet { bind })?,
         listener: encrypted::listener(&config.tls, peers_door, peer_port),
-        surroundings: surroundings(),
+        surroundings: surroundings(schedule.as_ref()),
         shutdown: shutdown.clone(),
     })
     .await?;
@@ -437,12 +437,13 @@ fn settings(config: &Checked, node: Option<NonZeroU32>) -> Settings {
     }
 }
 
-fn surroundings() -> Surroundings {
+fn surroundings(schedule: Option<&Schedule>) -> Surroundings {
+    let failure = schedule.map(Schedule::failure);
     Surroundings {
         random: Arc::new(fill_random),
         on_stats: Arc::new(telemetry::gauge),
         on_health: Arc::new(telemetry::health::record),
-        backup_failure: Arc::new(|| None),
+        backup_failure: Arc::new(move || failure.as_ref()?.borrow().clone()),
     }
 }
 
