@@ -1,6 +1,6 @@
 //! `caucus auth`, `user`, `role` and `quota`: who may do what, and how much.
 
-use std::io::Read as _;
+use std::path::Path;
 
 use clap::{Subcommand, ValueEnum};
 use hyper::Method;
@@ -10,17 +10,18 @@ use crate::ask::AskArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
 use crate::kv::encoded;
+use crate::text;
 
 /// `caucus auth`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Auth {
-    /// Say whether rights are checked, and who asks.
+    /// Show whether authentication is enabled, and the current user.
     Status(AskArgs),
-    /// Have rights checked from now on.
-    #[command(after_help = "Somebody has to be in charge first:
+    /// Enable authentication.
+    #[command(after_help = "The user root must exist first:
   caucus user set root --roles root --new-password-from FILE")]
     Enable(AskArgs),
-    /// Let everybody do everything again. Users and roles stay.
+    /// Disable authentication. Users and roles are kept.
     Disable(AskArgs),
 }
 
@@ -76,15 +77,15 @@ pub(crate) enum Role {
         #[command(flatten)]
         target: AskArgs,
     },
-    /// Make a role, or change one, so that it has just these rights.
+    /// Create a role, or replace its permissions, duty and limits.
     #[command(after_help = "Examples:
   caucus role set app --readwrite /app/ --read /shared/ --readwrite /@lock/app-
-  caucus role set operator --duty rebalance
+  caucus role set operator --duty rebalance --compact
   caucus role set guest --read /shared/ --requests-per-s 100 --watches 10")]
     Set {
         /// The role.
         name: String,
-        /// Keys with this prefix may be read. May be given more than once, as the next two.
+        /// Keys with this prefix may be read; `/app/*` means `/app/`. This option and the next two can be repeated.
         #[arg(long, value_name = "PREFIX")]
         read: Vec<String>,
         /// Keys with this prefix may be written.
@@ -96,6 +97,12 @@ pub(crate) enum Role {
         /// What else it may do; each includes those before it.
         #[arg(long, value_enum, default_value = "none")]
         duty: Duty,
+        /// Grant the privilege to compact history. Without this option or --no-compact, an existing role keeps its setting.
+        #[arg(long)]
+        compact: bool,
+        /// Revoke the privilege to compact history.
+        #[arg(long, conflicts_with = "compact")]
+        no_compact: bool,
         #[command(flatten)]
         limits: Limits,
         #[command(flatten)]
@@ -135,11 +142,11 @@ impl Limits {
 pub(crate) enum Quota {
     /// All quotas, and what there is.
     List(AskArgs),
-    /// Say how much there may be below a prefix.
+    /// Set the quota on a prefix.
     #[command(after_help = "Example:
   caucus quota set /app/ --keys 10000 --bytes 67108864")]
     Set {
-        /// The keys that begin with this.
+        /// The key prefix; `/app/*` means `/app/`.
         prefix: String,
         /// The most keys.
         #[arg(long, value_name = "COUNT", required_unless_present = "bytes")]
@@ -150,7 +157,7 @@ pub(crate) enum Quota {
         #[command(flatten)]
         target: AskArgs,
     },
-    /// Let there be as much below a prefix as fits.
+    /// Remove the quota on a prefix.
     Remove {
         /// As `list` shows it.
         prefix: String,
@@ -209,7 +216,8 @@ pub(crate) async fn user(command: User) -> Result<(), Fatal> {
                 body["password"] = password.into();
             }
             if let Some(roles) = roles {
-                let roles = roles.into_iter().filter(|role| !role.is_empty());
+                let roles = roles.iter().map(|role| role.trim());
+                let roles = roles.filter(|role| !role.is_empty());
                 body["roles"] = roles.collect::<Vec<_>>().into();
             }
             (target, put(path(&name), &body))
@@ -231,12 +239,15 @@ pub(crate) async fn role(command: Role) -> Result<(), Fatal> {
             write,
             readwrite,
             duty,
+            compact,
+            no_compact,
             limits,
             target,
         } => {
             let of = |access: &'static str, prefixes: Vec<String>| {
                 let prefixes = prefixes.into_iter();
-                prefixes.map(move |prefix| json!({ "access": access, "prefix": prefix }))
+                prefixes
+                    .map(move |prefix| json!({ "access": access, "prefix": key_prefix(&prefix) }))
             };
             let permissions = of("read", read).chain(of("write", write));
             let permissions = permissions.chain(of("readwrite", readwrite));
@@ -244,7 +255,10 @@ pub(crate) async fn role(command: Role) -> Result<(), Fatal> {
             let duty = duty.as_ref().map(|duty| duty.get_name());
             let permissions: Vec<Value> = permissions.collect();
             let limits = limits.described();
-            let body = json!({ "permissions": permissions, "duty": duty, "limits": limits });
+            let mut body = json!({ "permissions": permissions, "duty": duty, "limits": limits });
+            if compact || no_compact {
+                body["privileges"] = Vec::from_iter(compact.then_some("compact")).into();
+            }
             (target, put(path(&name), &body))
         }
     };
@@ -253,7 +267,7 @@ pub(crate) async fn role(command: Role) -> Result<(), Fatal> {
 
 /// Runs `caucus quota`.
 pub(crate) async fn quota(command: Quota) -> Result<(), Fatal> {
-    let path = |prefix: &str| format!("/v1/quotas?prefix={}", encoded(prefix));
+    let path = |prefix: &str| format!("/v1/quotas?prefix={}", encoded(key_prefix(prefix)));
     let (target, ask) = match command {
         Quota::List(target) => (target, get("/v1/quotas".to_owned())),
         Quota::Remove { prefix, target } => (target, delete(path(&prefix))),
@@ -272,6 +286,17 @@ pub(crate) async fn quota(command: Quota) -> Result<(), Fatal> {
     target.output.print(&answer["quotas"].take())
 }
 
+/// A prefix argument. A final `*` means "all keys with this prefix", as in `caucus txn`. Other patterns are not supported.
+fn key_prefix(argument: &str) -> &str {
+    let prefix = argument.strip_suffix('*').unwrap_or(argument);
+    if prefix.contains('*') || prefix.contains(",/") {
+        eprintln!(
+            "warning: `{prefix}` is one literal prefix; `*` and `,` inside it have no special meaning"
+        );
+    }
+    prefix
+}
+
 /// What stands in a list of the answer, a line each.
 async fn list(target: AskArgs, name: &str) -> Result<(), Fatal> {
     let endpoints = target.cluster.connect()?;
@@ -281,13 +306,7 @@ async fn list(target: AskArgs, name: &str) -> Result<(), Fatal> {
 
 /// A password as it stands in a file: a line end behind it is no part of it.
 fn first_line(file: &str) -> Result<String, Fatal> {
-    let mut text = String::new();
-    let read = match file {
-        "-" => std::io::stdin().read_to_string(&mut text).map(drop),
-        file => std::fs::read_to_string(file).map(|read| text = read),
-    };
-    read.map_err(|error| Fatal::setup(format!("{file}: {error}")))?;
-    let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
+    let text = text::read(Path::new(file))?;
     let line = text.lines().next().unwrap_or_default();
     match line.is_empty() {
         true => Err(Fatal::setup(format!("{file}: the first line is empty"))),

@@ -17,7 +17,7 @@ impl Fatal {
     pub(crate) fn setup(message: impl ToString) -> Fatal {
         Fatal {
             code: 2,
-            message: message.to_string(),
+            message: config::redact(&message.to_string()),
         }
     }
 
@@ -25,7 +25,7 @@ impl Fatal {
     pub(crate) fn failed(message: impl ToString) -> Fatal {
         Fatal {
             code: 1,
-            message: message.to_string(),
+            message: config::redact(&message.to_string()),
         }
     }
 }

@@ -62,6 +62,11 @@ pub enum Denial {
     /// Without a name nobody may do anything.
     #[error("rights are checked here: sign in first")]
     NotSignedIn,
+    /// The common name of a valid client certificate is not the name of a user.
+    #[error(
+        "the common name `{0}` of the client certificate is not a user: create that user, or sign in first"
+    )]
+    UnknownCommonName(String),
     /// It has ended, or the user is gone or has another password.
     #[error("the token is not valid, or not any more: sign in again")]
     BadToken,

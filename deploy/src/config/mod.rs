@@ -14,6 +14,7 @@
 
 mod checked;
 mod load;
+mod secrets;
 mod tls;
 mod validate;
 
@@ -21,12 +22,14 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use caucus_frontend::recipes::services::Network;
 use caucus_placement::liveness;
 use caucus_placement::planner::Limits;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use checked::Checked;
 pub(crate) use load::{Error, Layers, surroundings};
+pub(crate) use secrets::redact;
 pub(crate) use tls::{PeerTls, Tls};
 
 /// The commented reference file.
@@ -60,6 +63,8 @@ pub(crate) struct Config {
     pub(crate) etcd: Etcd,
     /// ZooKeeper's protocol.
     pub(crate) zookeeper: Zookeeper,
+    /// The service registry.
+    pub(crate) services: Services,
     /// Logging.
     pub(crate) log: Log,
     /// Traces of requests.
@@ -325,6 +330,14 @@ pub(crate) struct Zookeeper {
     pub(crate) frame_bytes_max: usize,
     /// Who may do everything; empty: nobody.
     pub(crate) super_digest: String,
+}
+
+/// The service registry.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Services {
+    /// The networks that health checks may connect to; empty: all except link-local ones.
+    pub(crate) check_networks: Vec<Network>,
 }
 
 /// Logging.

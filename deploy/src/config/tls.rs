@@ -60,6 +60,18 @@ pub(crate) enum PeerTls {
 
 impl Tls {
     pub(super) fn validate(&self) -> Result<(), String> {
+        let files = [
+            ("tls.cert", &self.cert),
+            ("tls.key", &self.key),
+            ("tls.peer_cert", &self.peer_cert),
+            ("tls.peer_key", &self.peer_key),
+        ];
+        let is_inline = |path: &Path| path.to_string_lossy().contains("-----BEGIN");
+        if let Some((field, _)) = files.iter().find(|(_, path)| is_inline(path)) {
+            return Err(format!(
+                "{field}: the value is PEM data; save it to a file and give the file name"
+            ));
+        }
         let (has_cert, has_key) = (is_given(&self.cert), is_given(&self.key));
         if has_cert != has_key {
             return Err("tls.cert, tls.key: give both or neither".to_owned());

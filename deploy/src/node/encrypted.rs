@@ -111,7 +111,7 @@ async fn take_all(port: TcpListener, takes: Arc<Takes>, taken: mpsc::Sender<io::
             accepted = port.accept() => accepted,
         };
         let (stream, from) = match accepted {
-            Ok((stream, from)) => (stream, from.to_string()),
+            Ok(accepted) => accepted,
             Err(error) => {
                 if taken.send(Err(error)).await.is_err() {
                     return;
@@ -123,14 +123,14 @@ async fn take_all(port: TcpListener, takes: Arc<Takes>, taken: mpsc::Sender<io::
         let (takes, taken) = (takes.clone(), taken.clone());
         tokio::spawn(async move {
             let _permit = permit;
-            match timeout(HANDSHAKE_MAX, takes.take(stream)).await {
-                Ok(Ok(socket)) => _ = taken.send(Ok((socket, from))).await,
-                Ok(Err(error)) => {
-                    tracing::warn!(%from, error = %worded(&error), "a peer is refused")
-                }
-                Err(_) => {
-                    tracing::warn!(%from, "a peer is refused: it shows no certificate in time")
-                }
+            let port = stream.local_addr().ok().map(|address| address.port());
+            let late = |_| Err(io::Error::other("the peer did not finish it in time"));
+            match timeout(HANDSHAKE_MAX, takes.take(stream))
+                .await
+                .unwrap_or_else(late)
+            {
+                Ok(socket) => _ = taken.send(Ok((socket, from.to_string()))).await,
+                Err(error) => takes.acceptor.log_refusal("peer", Some(from), port, &error),
             }
         });
     }

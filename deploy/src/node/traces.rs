@@ -136,7 +136,7 @@ impl Collector {
         if !self.complained.is_some_and(recent) {
             self.complained = Some(Instant::now());
             tracing::warn!(
-                url = self.url,
+                url = crate::config::redact(&self.url),
                 why,
                 "traces are lost: the collector doesn't take them"
             );

@@ -19,6 +19,15 @@ pub const PERMISSIONS_MAX: usize = 1_000;
 /// Prefixes with a quota.
 pub const QUOTAS_MAX: usize = 100;
 
+/// The format in which roles are stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RoleFormat {
+    /// Up to format level 5: every role with a write permission may compact. Replicas of older releases store the same bytes.
+    Legacy,
+    /// From format level 6 on: a role records the compaction privilege.
+    WithPrivileges,
+}
+
 /// A reason to change nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
@@ -105,6 +114,15 @@ impl Accounts {
     ///
     /// Nothing was changed, and why.
     pub fn apply(&mut self, change: Change) -> Result<bool, Refusal> {
+        self.apply_in(RoleFormat::WithPrivileges, change)
+    }
+
+    /// Like [`apply`](Self::apply), in the role format that the cluster's format level allows.
+    ///
+    /// # Errors
+    ///
+    /// The reason why nothing was changed.
+    pub fn apply_in(&mut self, format: RoleFormat, change: Change) -> Result<bool, Refusal> {
         let version = self.head.version + 1;
         let has_changed = match change {
             Change::TurnOn(secret) => {
@@ -144,17 +162,17 @@ impl Accounts {
                 if self.role(&name).is_some() {
                     return Err(Refusal::RoleExists);
                 }
-                self.put_role(name, Role::default(), version)?
+                self.put_role(name, Role::default(), format, version)?
             }
-            Change::SetRole(role) => self.set_role(role, version)?,
+            Change::SetRole(role) => self.set_role(role, format, version)?,
             Change::DeleteRole(name) => self.delete_role(&name, version)?,
             Change::Permit(permission) => {
                 let name = permission.role.clone();
                 let mut role = self.role(&name).ok_or(Refusal::NoRole)?.clone();
                 permit(&mut role, permission)?;
-                self.put_role(name, role, version)?
+                self.put_role(name, role, format, version)?
             }
-            Change::Forbid(forbidden) => self.forbid(&forbidden, version)?,
+            Change::Forbid(forbidden) => self.forbid(&forbidden, format, version)?,
             Change::SetQuota(quota) => self.set_quota(quota)?,
         };
         if has_changed {
@@ -177,18 +195,24 @@ impl Accounts {
         self.put_user(name, user, version)
     }
 
-    fn set_role(&mut self, set: NewRole, version: u64) -> Result<bool, Refusal> {
+    fn set_role(
+        &mut self,
+        set: NewRole,
+        format: RoleFormat,
+        version: u64,
+    ) -> Result<bool, Refusal> {
         check_name(&set.name)?;
         let wanted = set.role.unwrap_or_default();
         let mut role = Role {
             duty: wanted.duty,
             limits: wanted.limits.filter(|limits| *limits != Limits::default()),
+            compact: wanted.compact,
             ..Role::default()
         };
         for permission in wanted.permissions {
             permit(&mut role, permission)?;
         }
-        self.put_role(set.name, role, version)
+        self.put_role(set.name, role, format, version)
     }
 
     fn settle(&mut self, settled: Settled, version: u64) -> Result<bool, Refusal> {
@@ -259,13 +283,18 @@ impl Accounts {
         Ok(true)
     }
 
-    fn forbid(&mut self, forbidden: &Forbidden, version: u64) -> Result<bool, Refusal> {
+    fn forbid(
+        &mut self,
+        forbidden: &Forbidden,
+        format: RoleFormat,
+        version: u64,
+    ) -> Result<bool, Refusal> {
         let mut role = self.role(&forbidden.role).ok_or(Refusal::NoRole)?.clone();
         let place = role.permissions.iter().position(|permission| {
             permission.key == forbidden.key && permission.range_end == forbidden.range_end
         });
         role.permissions.remove(place.ok_or(Refusal::NotPermitted)?);
-        self.put_role(forbidden.role.clone(), role, version)
+        self.put_role(forbidden.role.clone(), role, format, version)
     }
 
     fn set_quota(&mut self, quota: Quota) -> Result<bool, Refusal> {
@@ -299,8 +328,19 @@ impl Accounts {
         Ok(true)
     }
 
-    fn put_role(&mut self, name: String, role: Role, version: u64) -> Result<bool, Refusal> {
+    fn put_role(
+        &mut self,
+        name: String,
+        mut role: Role,
+        format: RoleFormat,
+        version: u64,
+    ) -> Result<bool, Refusal> {
         let before = self.role(&name);
+        role.compact = match format {
+            RoleFormat::Legacy => None,
+            // The first change of a legacy role records the privilege as it was before that change.
+            RoleFormat::WithPrivileges => role.compact.or(Some(before.is_some_and(Role::compacts))),
+        };
         if before == Some(&role) {
             return Ok(false);
         }

@@ -35,7 +35,9 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-pub use apply::{NAME_BYTES_MAX, PERMISSIONS_MAX, QUOTAS_MAX, ROLES_MAX, Refusal, USERS_MAX};
+pub use apply::{
+    NAME_BYTES_MAX, PERMISSIONS_MAX, QUOTAS_MAX, ROLES_MAX, Refusal, RoleFormat, USERS_MAX,
+};
 pub use change::{Change, Changing, Forbidden, NewRole, NewUser, RoleOf, Settled};
 pub use rights::Rights;
 pub use state::{Access, Accounts, Duty, Limits, News, Permission, Quota, Role, User};

@@ -10,6 +10,7 @@ pub struct Rights {
     since: u64,
     is_root: bool,
     duty: Duty,
+    compacts: bool,
     limits: Limits,
     read: Spans,
     write: Spans,
@@ -26,9 +27,11 @@ impl Accounts {
         let roles = user.roles.iter().filter_map(|name| self.role(name));
         let (mut read, mut write) = (Vec::new(), Vec::new());
         let mut duty = Duty::None;
+        let mut compacts = false;
         let mut limits = Limits::default();
         for role in roles {
             duty = duty.max(role.duty());
+            compacts |= role.compacts();
             limits = limits.and(role.limits.unwrap_or_default());
             for permission in &role.permissions {
                 let span = span(permission);
@@ -45,6 +48,7 @@ impl Accounts {
             since: user.since,
             is_root,
             duty: if is_root { Duty::Admin } else { duty },
+            compacts,
             limits: if is_root { Limits::default() } else { limits },
             read: Spans::new(read),
             write: Spans::new(write),
@@ -98,9 +102,9 @@ impl Rights {
         self.duty >= duty
     }
 
-    /// Whether there is anything that may be written.
-    pub fn writes(&self) -> bool {
-        self.is_root || !self.write.0.is_empty()
+    /// Whether the user may compact history. The duty `admin` implies it, because a restore compacts.
+    pub fn compacts(&self) -> bool {
+        self.compacts || self.has(Duty::Admin)
     }
 
     /// Whether this is allowed with a key.

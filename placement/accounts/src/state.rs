@@ -114,6 +114,23 @@ pub struct Role {
     /// For each user who has it.
     #[prost(message, optional, tag = "3")]
     pub limits: Option<Limits>,
+    /// The compaction privilege. `None` in a stored role: the role predates the privilege, see [`Role::compacts`]. `None` in
+    /// [`Change::SetRole`](crate::Change::SetRole): the role keeps its current value.
+    #[prost(bool, optional, tag = "4")]
+    pub compact: Option<bool>,
+}
+
+impl Role {
+    /// Whether the role has the compaction privilege. A role that predates the privilege has it if it can write any key.
+    pub fn compacts(&self) -> bool {
+        self.compact.unwrap_or_else(|| self.writes())
+    }
+
+    /// Whether the role has write permission on any key.
+    pub fn writes(&self) -> bool {
+        let mut permissions = self.permissions.iter();
+        permissions.any(|permission| permission.access() != Access::Read)
+    }
 }
 
 /// The most that one user gets at one node; 0: as much as there is.

@@ -297,3 +297,67 @@ proptest! {
         prop_assert_eq!(Accounts::read(stored.into_iter()).unwrap(), accounts);
     }
 }
+
+/// A role as format level 5 stores it: write permission on the key `a`.
+const LEGACY_WRITER: &[u8] = b"\x0a\x05\x12\x01a\x20\x01";
+
+fn set_role(name: &str, role: Role) -> Change {
+    Change::SetRole(NewRole {
+        name: name.to_owned(),
+        role: Some(role),
+    })
+}
+
+/// Whether a user with only this role may compact.
+fn compacts(accounts: &Accounts, role: &str) -> bool {
+    let mut accounts = accounts.clone();
+    accounts.apply(Change::AddUser(named("u"))).unwrap();
+    accounts
+        .apply(Change::GrantRole(role_of("u", role)))
+        .unwrap();
+    accounts.rights("u").unwrap().compacts()
+}
+
+#[test]
+fn legacy_roles_keep_compaction_and_no_role_gains_it_implicitly() {
+    let writer = Role::decode(LEGACY_WRITER).unwrap();
+    let explicit = |compact| Role {
+        compact: Some(compact),
+        ..writer.clone()
+    };
+    let mut legacy = guarded();
+    for change in [
+        // An older replica drops the field, so this one must drop it too.
+        set_role("writer", explicit(false)),
+        Change::AddRole("reader".to_owned()),
+    ] {
+        legacy.apply_in(RoleFormat::Legacy, change).unwrap();
+    }
+    assert_eq!(
+        legacy.role("writer").unwrap().encode_to_vec(),
+        LEGACY_WRITER
+    );
+
+    let mut accounts = Accounts::read(legacy.records(0).into_iter()).unwrap();
+    assert!(compacts(&accounts, "writer") && compacts(&accounts, ROOT));
+    assert!(!compacts(&accounts, "reader"));
+    let permit = |role| Change::Permit(Permission::below(role, b"/x/", Access::Write));
+    let admin = Role {
+        duty: Duty::Admin as i32,
+        ..Role::default()
+    };
+    for (change, role, expected) in [
+        (permit("reader"), "reader", false),
+        (set_role("writer", writer.clone()), "writer", true),
+        (permit("writer"), "writer", true),
+        (set_role("writer", explicit(false)), "writer", false),
+        (set_role("new", writer.clone()), "new", false),
+        (set_role("new", explicit(true)), "new", true),
+        (set_role("new", Role::default()), "new", true),
+        (set_role("admin", admin), "admin", true),
+    ] {
+        accounts.apply(change.clone()).unwrap();
+        accounts = Accounts::read(accounts.records(0).into_iter()).unwrap();
+        assert_eq!(compacts(&accounts, role), expected, "{change:?}");
+    }
+}

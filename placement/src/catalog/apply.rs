@@ -1,5 +1,8 @@
 //! The one door.
 
+use caucus_accounts::RoleFormat;
+use caucus_ring::PRIVILEGES_LEVEL;
+
 use super::change::{Change, Verdict};
 use super::state::Cluster;
 use super::{
@@ -79,7 +82,11 @@ impl Catalog {
     fn change_accounts(&mut self, change: caucus_accounts::Change) -> Verdict {
         let cluster = self.cluster.as_ref().ok_or(Refusal::NotInitialized)?;
         level::needs(cluster, 3)?;
-        let changed = match self.accounts.apply(change)? {
+        let format = match cluster.under_way.level >= PRIVILEGES_LEVEL {
+            true => RoleFormat::WithPrivileges,
+            false => RoleFormat::Legacy,
+        };
+        let changed = match self.accounts.apply_in(format, change)? {
             true => Change::Accounts,
             false => Change::Nothing,
         };

@@ -1,24 +1,23 @@
-//! The handle of all faces.
+//! The authorizing handle that all protocol servers use.
 
 use std::fmt;
 use std::sync::Arc;
 
 use caucus_client::Roster;
 use caucus_router::Router;
+use caucus_tls::LogBudget;
 
-use crate::access::{Account, Audit, Passwords, Visitor};
+use crate::access::{Account, Audit, Caller, Passwords};
 
 use crate::etcd::oracle::Listeners;
 use crate::quiet::Quiet;
 use crate::recipes;
 
-/// A router for one visitor, with what the requests that it serves share. It is used like the router itself, and does only what
-/// the visitor may do (`access`). A cheap clone.
+/// A router that acts for one principal and enforces its permissions (`access`). Clones are cheap.
 #[derive(Clone)]
 pub struct Frontend {
     pub(crate) shared: Arc<Shared>,
-    /// `None`: the node itself.
-    pub(crate) visitor: Option<Arc<Visitor>>,
+    pub(crate) caller: Arc<Caller>,
 }
 
 pub(crate) struct Shared {
@@ -26,6 +25,8 @@ pub(crate) struct Shared {
     pub(crate) roster: Roster,
     pub(crate) audit: Option<Audit>,
     pub(crate) passwords: Passwords,
+    pub(crate) authentication_log: LogBudget,
+    pub(crate) denial_log: LogBudget,
     pub(crate) account: Account,
     pub(crate) recipes: recipes::State,
     pub(crate) quiet: Quiet,
@@ -33,7 +34,7 @@ pub(crate) struct Shared {
 }
 
 impl Frontend {
-    /// The faces of a router; a node has one, whatever it serves. This one is for the node itself, which may do everything.
+    /// An anonymous handle. A node shares one between all protocols; its own work uses [`as_system`](Self::as_system).
     pub fn new(router: Router, roster: Roster, audit: Option<Audit>) -> Frontend {
         Frontend {
             shared: Arc::new(Shared {
@@ -41,12 +42,14 @@ impl Frontend {
                 roster,
                 audit,
                 passwords: Passwords::default(),
+                authentication_log: LogBudget::default(),
+                denial_log: LogBudget::default(),
                 account: Account::default(),
                 recipes: recipes::State::default(),
                 quiet: Quiet::default(),
                 listeners: Listeners::default(),
             }),
-            visitor: None,
+            caller: Arc::default(),
         }
     }
 }

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use caucus_api::limits::LEASE_TTL_S_MAX;
 use caucus_api::shard::lease_call::Call;
-use caucus_api::shard::{AttachedTo, LeaseCall, LeaseIds, LeaseNow, Unit};
-use caucus_api::txn::TxnBuilder;
-use caucus_api::{ReplyBody, RequestBody};
+use caucus_api::shard::{AttachedTo, LeaseCall, LeaseIds, LeaseNow, LeaseStep, Unit};
+use caucus_api::txn::{TxnBuilder, lease_step};
+use caucus_api::{LeaseStepKind, ReplyBody, RequestBody};
 use caucus_ring::{GroupId, Revision, Vnode};
 use futures::future::{join_all, try_join_all};
 use tokio::time::Instant;
@@ -51,6 +51,10 @@ pub struct LeaseStatus {
     pub rest: Duration,
     /// The revision of its grant; 0 where that wasn't asked.
     pub grant: Revision,
+    /// The user who was granted the lease, if one is recorded.
+    pub owner: Option<String>,
+    /// Whether the lease is a ZooKeeper session.
+    pub is_session: bool,
     /// The groups where keys may be attached to it.
     groups: Vec<u32>,
 }
@@ -79,11 +83,27 @@ impl Router {
         name: Option<IdempotencyKey>,
         deadline: Instant,
     ) -> Result<Granted, LeaseError> {
+        self.grant_to(None, id, ttl_s, name, deadline).await
+    }
+
+    /// Like [`grant`](Self::grant), and records an owner. An owner requires [`caucus_ring::PRIVILEGES_LEVEL`].
+    pub async fn grant_to(
+        &self,
+        owner: Option<&str>,
+        id: Option<u64>,
+        ttl_s: u64,
+        name: Option<IdempotencyKey>,
+        deadline: Instant,
+    ) -> Result<Granted, LeaseError> {
         let ttl_s = ttl_s.clamp(1, LEASE_TTL_S_MAX);
         let chosen = id.or_else(|| name.map(|name| id_of(name).max(1)));
         loop {
             let drawn = chosen.unwrap_or_else(|| self.draw());
-            let txn = TxnBuilder::new().grant(drawn, ttl_s);
+            let txn = TxnBuilder::new().lease(LeaseStep {
+                ttl_s,
+                owner: owner.unwrap_or_default().to_owned(),
+                ..lease_step(LeaseStepKind::Grant, drawn)
+            });
             let done = self.txn(txn.build(), name, deadline).await?.done;
             match done.problem.map(|problem| problem.kind()) {
                 None => {
@@ -149,31 +169,51 @@ impl Router {
         ids: Vec<u64>,
         deadline: Instant,
     ) -> Result<Vec<(u64, Option<Duration>)>, LeaseError> {
-        let table = self.serving_table(deadline).await?;
-        let mut homes: BTreeMap<GroupId, Vec<u64>> = BTreeMap::new();
-        for id in &ids {
-            homes.entry(home(&table, *id)).or_default().push(*id);
-        }
-        let calls = homes.into_iter();
-        let calls = calls.map(|(group, ids)| self.keep_alive_in(&table, group, ids, deadline));
-        let mut alive = HashMap::with_capacity(ids.len());
-        for found in join_all(calls).await {
-            alive.extend(found?.iter().map(|lease| (lease.id, lease.ttl_s)));
-        }
+        let found = self.call_homes(&ids, Call::KeepAlive, deadline).await?;
+        let alive: HashMap<u64, u64> = found.iter().map(|lease| (lease.id, lease.ttl_s)).collect();
         let ttl = |id: &u64| alive.get(id).map(|ttl_s| Duration::from_secs(*ttl_s));
         Ok(ids.iter().map(|id| (*id, ttl(id))).collect())
     }
 
-    /// Keeps those of one group alive, by a map. It refuses the call as a whole if one of them is about to leave, or has left:
-    /// then one call a vnode, so that the others neither wait for it nor go the same way.
-    async fn keep_alive_in(
+    /// The states of several leases. Leases that do not exist are omitted.
+    pub async fn leases_by_id(
+        &self,
+        ids: &[u64],
+        deadline: Instant,
+    ) -> Result<Vec<LeaseStatus>, crate::Error> {
+        let found = self.call_homes(ids, Call::Show, deadline).await?;
+        Ok(found.into_iter().map(status).collect())
+    }
+
+    /// Sends one call to each home group of `ids`. All calls run to their end, even if one fails.
+    async fn call_homes(
+        &self,
+        ids: &[u64],
+        call_of: fn(LeaseIds) -> Call,
+        deadline: Instant,
+    ) -> Result<Vec<LeaseNow>, crate::Error> {
+        let table = self.serving_table(deadline).await?;
+        let mut homes: BTreeMap<GroupId, Vec<u64>> = BTreeMap::new();
+        for id in ids {
+            homes.entry(home(&table, *id)).or_default().push(*id);
+        }
+        let calls = homes.into_iter();
+        let calls = calls.map(|(group, ids)| self.call_in(&table, group, ids, call_of, deadline));
+        let found: Result<Vec<_>, _> = join_all(calls).await.into_iter().collect();
+        found.map(|found| found.concat())
+    }
+
+    /// Sends one call for the leases of one group. The group rejects the whole call if one of them is moving or has moved.
+    /// The call is then split by vnode, so that the other leases neither wait for that one nor follow it.
+    async fn call_in(
         &self,
         table: &Arc<Table>,
         group: GroupId,
         ids: Vec<u64>,
+        call_of: fn(LeaseIds) -> Call,
         deadline: Instant,
     ) -> Result<Vec<LeaseNow>, crate::Error> {
-        let call = Call::KeepAlive(LeaseIds { ids: ids.clone() });
+        let call = call_of(LeaseIds { ids: ids.clone() });
         let body = RequestBody::Lease(LeaseCall { call: Some(call) });
         let (target, retry) = (Target::Group(table, group), Retry::new(false, 0));
         let sent = self.run_target(target, &body, 0, retry, deadline, None);
@@ -189,7 +229,7 @@ impl Router {
         }
         let calls = vnodes.into_values().map(|ids| async move {
             let first = ids[0];
-            let call = Call::KeepAlive(LeaseIds { ids });
+            let call = call_of(LeaseIds { ids });
             kept(Some(self.call_home(first, call, deadline).await?))
         });
         // All of them, also after one has failed.
@@ -317,7 +357,7 @@ fn id_of(name: IdempotencyKey) -> u64 {
     name.id(Revision(0)).sequence >> 1
 }
 
-/// The leases that a group has kept alive.
+/// The leases in a group's response.
 fn kept(answer: Option<ReplyBody>) -> Result<Vec<LeaseNow>, crate::Error> {
     match answer {
         Some(ReplyBody::Leases(found)) => Ok(found.leases),
@@ -336,6 +376,8 @@ fn status(lease: LeaseNow) -> LeaseStatus {
         ttl: Duration::from_secs(lease.ttl_s),
         rest: Duration::from_millis(lease.rest_ms),
         grant: Revision(lease.grant),
+        owner: Some(lease.owner).filter(|owner| !owner.is_empty()),
+        is_session: lease.is_session,
         groups: lease.groups,
     }
 }

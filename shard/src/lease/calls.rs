@@ -187,6 +187,8 @@ impl Lessor {
                     rest_ms: rest.as_millis() as u64,
                     ends: lease.ends,
                     groups: lease.groups,
+                    owner: lease.owner,
+                    is_session: !lease.secret.is_empty(),
                 })
             });
             now.collect()

@@ -300,6 +300,7 @@ impl LeaseChanges {
             },
             // A copy: what it came in is much larger.
             secret: Bytes::copy_from_slice(&step.secret),
+            owner: step.owner.clone(),
             ..Lease::default()
         };
         self.home.insert(step.id, Some(lease.clone()));

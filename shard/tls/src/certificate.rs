@@ -7,7 +7,8 @@ use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
 /// The common names and DNS names that a certificate is for.
 pub(crate) fn of(cert: &CertificateDer<'_>) -> io::Result<Vec<String>> {
-    let (_, cert) = X509Certificate::from_der(cert).map_err(io::Error::other)?;
+    let invalid = |_| io::Error::other("the certificate is not valid X.509");
+    let (_, cert) = X509Certificate::from_der(cert).map_err(invalid)?;
     let common = cert.subject().iter_common_name();
     let common = common.filter_map(|name| name.as_str().ok());
     let others = cert.subject_alternative_name().ok().flatten();

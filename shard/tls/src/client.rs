@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use rustls::client::WebPkiServerVerifier;
+use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
@@ -13,9 +13,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::files::{authorities, provider, revoked};
+use crate::files::provider;
 use crate::fresh::Fresh;
-use crate::{Error, Identity, Stream};
+use crate::{Error, Identity, Stream, verifier};
 
 /// What a client wants to see, and shows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -32,26 +32,35 @@ impl ClientFiles {
     /// As the files are now. `Err` names the one that can't be used.
     pub fn config(&self) -> Result<ClientConfig, Error> {
         let builder = builder()?;
-        let builder = match (&self.ca, &self.revoked) {
-            (None, _) => builder.with_root_certificates(of_this_machine()),
-            (Some(ca), None) => builder.with_root_certificates(authorities(ca)?),
-            (Some(ca), Some(file)) => {
-                let verifier =
-                    WebPkiServerVerifier::builder_with_provider(authorities(ca)?, provider())
-                        .with_crls(revoked(file)?)
-                        .only_check_end_entity_revocation()
-                        .allow_unknown_revocation_status();
-                let verifier = verifier.build().map_err(|why| Error::of(ca, why))?;
-                builder.with_webpki_verifier(verifier)
+        let builder = match &self.ca {
+            None => builder.with_root_certificates(of_this_machine()),
+            Some(ca) => {
+                let verifier = verifier::of_servers(ca, self.revoked.as_deref())?;
+                builder
+                    .dangerous()
+                    .with_custom_certificate_verifier(verifier)
             }
         };
-        Ok(match &self.identity {
+        let mut config = match &self.identity {
             None => builder.with_no_client_auth(),
             Some(identity) => {
                 let shown = SingleCertAndKey::from(identity.read()?);
                 builder.with_client_cert_resolver(Arc::new(shown))
             }
-        })
+        };
+        // A resumed session skips verification, so it would accept a server certificate that has expired since.
+        config.resumption = Resumption::disabled();
+        Ok(config)
+    }
+
+    /// Checks that the files can be used, without loading the machine's CAs. `Err` names the file at fault.
+    pub fn check(&self) -> Result<(), Error> {
+        if let Some(ca) = &self.ca {
+            verifier::of_servers(ca, self.revoked.as_deref())?;
+        }
+        self.identity
+            .as_ref()
+            .map_or(Ok(()), |identity| identity.read().map(drop))
     }
 }
 
@@ -126,7 +135,11 @@ impl Connector {
             .trim_start_matches('[')
             .trim_end_matches(']')
             .to_owned();
-        let name = ServerName::try_from(host).map_err(io::Error::other)?;
+        let name = ServerName::try_from(host).map_err(|_| {
+            io::Error::other(format!(
+                "`{authority}` does not begin with a host name or an IP address"
+            ))
+        })?;
         let connector: TlsConnector = self.config.get().into();
         connector.connect(name, stream).await
     }

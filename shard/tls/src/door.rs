@@ -34,18 +34,25 @@ impl Door {
         self.0.as_ref()
     }
 
-    /// Lets one in. Needs a time limit: it takes as long as the client does.
-    pub async fn enter(&self, mut stream: TcpStream) -> io::Result<Stream> {
+    /// Accepts a connection, and logs the reason if its handshake fails. The caller must apply a timeout.
+    pub async fn enter(&self, stream: TcpStream) -> io::Result<Stream> {
         let Some(acceptor) = &self.0 else {
             return Ok(Stream::Plain(stream));
         };
+        let from = stream.peer_addr().ok();
+        let port = stream.local_addr().ok().map(|address| address.port());
+        let accepted = Door::handshake(acceptor, stream).await;
+        accepted.inspect_err(|error| acceptor.log_refusal("client", from, port, error))
+    }
+
+    async fn handshake(acceptor: &Acceptor, mut stream: TcpStream) -> io::Result<Stream> {
         let mut first = [0];
         if stream.peek(&mut first).await? > 0 && first[0] != HANDSHAKE {
             stream.write_all(SPEAK_TLS).await?;
             stream.shutdown().await?;
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "it doesn't speak TLS",
+                "the client sent plaintext to a TLS port",
             ));
         }
         let stream = acceptor.accept(stream).await?;

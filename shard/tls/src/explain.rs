@@ -3,7 +3,12 @@
 use std::error::Error;
 use std::io;
 
-use rustls::{AlertDescription, CertificateError};
+use rustls::{AlertDescription, CertificateError, PeerIncompatible};
+
+const NO_COMMON_VERSION: &str = "the two sides have no TLS version in common";
+const NO_COMMON_ALGORITHM: &str =
+    "the two sides have no TLS cipher suite, key exchange or signature algorithm in common";
+const NO_COMMON_PROTOCOL: &str = "the two sides have no application protocol (ALPN) in common";
 
 /// What went wrong with TLS, if it was that.
 pub fn explain(error: &(dyn Error + 'static)) -> Option<String> {
@@ -49,7 +54,7 @@ fn said(error: &rustls::Error) -> String {
                 "the other side's certificate has expired".to_owned()
             }
             CertificateError::Revoked => "the other side's certificate was revoked".to_owned(),
-            _ => format!("the other side's certificate isn't valid: {why}"),
+            _ => format!("the other side's certificate isn't valid: {}", certificate_fault(why)),
         },
         rustls::Error::NoCertificatesPresented => "the other side shows no certificate".to_owned(),
         rustls::Error::InvalidMessage(_) => "the other side doesn't speak TLS".to_owned(),
@@ -60,11 +65,82 @@ fn said(error: &rustls::Error) -> String {
             }
             Alert::CertificateExpired => "our certificate has expired".to_owned(),
             Alert::CertificateRevoked => "our certificate was revoked".to_owned(),
-            Alert::BadCertificate | Alert::UnsupportedCertificate | Alert::CertificateUnknown => {
-                "the other side doesn't take our certificate".to_owned()
+            Alert::UnsupportedCertificate => {
+                "the other side rejected our certificate; check that its extended key usage includes clientAuth for a client and serverAuth for a server".to_owned()
             }
-            _ => format!("the other side ended it: {alert:?}"),
+            Alert::BadCertificate | Alert::CertificateUnknown => {
+                "the other side rejected our certificate; its log or error message has the reason".to_owned()
+            }
+            Alert::ProtocolVersion => NO_COMMON_VERSION.to_owned(),
+            Alert::HandshakeFailure => NO_COMMON_ALGORITHM.to_owned(),
+            Alert::NoApplicationProtocol => NO_COMMON_PROTOCOL.to_owned(),
+            _ => format!("the other side aborted the handshake with TLS alert {} ({alert:?})", u8::from(*alert)),
         },
-        _ => error.to_string(),
+        rustls::Error::PeerIncompatible(why) => match why {
+            PeerIncompatible::Tls12NotOffered
+            | PeerIncompatible::Tls12NotOfferedOrEnabled
+            | PeerIncompatible::SupportedVersionsExtensionRequired
+            | PeerIncompatible::ServerDoesNotSupportTls12Or13
+            | PeerIncompatible::ServerTlsVersionIsDisabledByOurConfig => NO_COMMON_VERSION.to_owned(),
+            _ => format!("{NO_COMMON_ALGORITHM} ({why:?})"),
+        },
+        rustls::Error::NoApplicationProtocol => NO_COMMON_PROTOCOL.to_owned(),
+        _ => format!("TLS protocol error: {error}"),
+    }
+}
+
+/// Why a certificate cannot be used, with the remedy where there is one.
+pub(crate) fn certificate_fault(error: &CertificateError) -> String {
+    let fault = match error {
+        CertificateError::BadEncoding => "it is not valid X.509",
+        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+            "its validity period has not begun; check the clocks"
+        }
+        CertificateError::NotValidForNameContext {
+            expected,
+            presented,
+        } => {
+            let host = expected.to_str();
+            return format!(
+                "its subjectAltName does not include `{host}`; it has {}",
+                names(presented)
+            );
+        }
+        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
+            "its extended key usage does not allow this use; a client needs clientAuth, a server serverAuth, and a peer both"
+        }
+        CertificateError::UnhandledCriticalExtension => "it has an unsupported critical extension",
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            "its signature algorithm is not supported; sign it with SHA-256 or stronger"
+        }
+        // rustls does not export the error type of its verifier, so only the variant's name identifies it.
+        CertificateError::Other(other) => match format!("{:?}", other.0).as_str() {
+            "UnsupportedCertVersion" => {
+                "it is X.509 version 1; reissue it with an extension, for example `openssl x509 -req -extfile <(echo basicConstraints=CA:FALSE)`"
+            }
+            "CaUsedAsEndEntity" => {
+                "it is a CA certificate that is not in the CA file; add it to that file, or reissue it with basicConstraints=CA:FALSE"
+            }
+            "EndEntityUsedAsCa" => {
+                "its issuer is not a CA; reissue the issuer with basicConstraints=CA:TRUE"
+            }
+            "UnsupportedCriticalExtension" => "it has an unsupported critical extension",
+            rule => return format!("it fails X.509 path validation ({rule})"),
+        },
+        other => return format!("it fails X.509 path validation ({other})"),
+    };
+    fault.to_owned()
+}
+
+/// The names of a certificate, which the library formats as `DnsName("a")` or `IpAddress(10.0.0.1)`.
+fn names(presented: &[String]) -> String {
+    let names = presented.iter().map(|name| match name.split_once('(') {
+        Some((_, name)) => name.trim_matches(['"', ')']),
+        None => name.as_str(),
+    });
+    match names.collect::<Vec<_>>().join(", ") {
+        names if names.is_empty() => "no names, and the common name is not used".to_owned(),
+        names => names,
     }
 }

@@ -4,11 +4,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rustls::InconsistentKeys;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
-use rustls::{InconsistentKeys, RootCertStore};
+
+use crate::explain::certificate_fault;
 
 /// A file that can't be used, or files that don't go together.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -17,7 +19,15 @@ pub struct Error(String);
 
 impl Error {
     pub(crate) fn of(file: &Path, why: impl std::fmt::Display) -> Error {
-        Error(format!("{}: {why}", file.display()))
+        let name = file.to_string_lossy();
+        // A secret that was given in place of its file name must not be repeated.
+        match name.contains(PEM_BEGINS) || name.contains('\n') {
+            true => Error(
+                "a TLS setting contains PEM data; save the data to a file and give the file name"
+                    .to_owned(),
+            ),
+            false => Error(format!("{name}: {why}")),
+        }
     }
 }
 
@@ -30,8 +40,34 @@ pub struct Identity {
     pub key: PathBuf,
 }
 
-/// A certificate in DER begins like this: it is longer than 255 bytes.
-const DER_BEGINS: [u8; 2] = [0x30, 0x82];
+const PEM_BEGINS: &str = "-----BEGIN";
+const INVALID_KEY: &str = "the private key is corrupt or of an unsupported type; supported are RSA of 2048 bits or more, ECDSA (P-256, P-384, P-521) and Ed25519";
+
+fn contains(bytes: &[u8], part: &[u8]) -> bool {
+    bytes.windows(part.len()).any(|window| window == part)
+}
+
+/// Certificates, keys and CRLs in DER begin with the tag of a sequence, whatever their length.
+fn is_der(bytes: &[u8]) -> bool {
+    bytes.first() == Some(&0x30) && !contains(bytes, PEM_BEGINS.as_bytes())
+}
+
+/// Describes a PEM error. The library's own message quotes the file, which may hold a private key.
+fn pem_fault(text: &[u8], error: &pem::Error) -> &'static str {
+    if contains(text, b"-----\\n") || contains(text, b"-----\\r") {
+        return "the line breaks are written as `\\n`; replace them with real line breaks";
+    }
+    match error {
+        pem::Error::NoItemsFound => "the file has no PEM section of that kind",
+        pem::Error::IllegalSectionStart { .. } => {
+            "the BEGIN marker is not on a line of its own; restore the line breaks"
+        }
+        pem::Error::MissingSectionEnd { .. } => {
+            "the END line is missing; the file is truncated or has lost its line breaks"
+        }
+        _ => "a PEM section is not valid base64",
+    }
+}
 
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(aws_lc_rs::default_provider())
@@ -42,21 +78,31 @@ impl Identity {
     pub(crate) fn read(&self) -> Result<CertifiedKey, Error> {
         let certs = certificates(&self.cert)?;
         let text = read(&self.key)?;
-        let key = match text.starts_with(&DER_BEGINS) {
-            true => PrivateKeyDer::try_from(text).map_err(|why| Error::of(&self.key, why))?,
+        let key = match is_der(&text) {
+            true => PrivateKeyDer::try_from(text).map_err(|_| Error::of(&self.key, INVALID_KEY))?,
             false => {
                 PrivateKeyDer::from_pem_slice(&text).map_err(|why| self.no_key(&text, &why))?
             }
         };
         // The certificate itself should be the first, and isn't always.
+        let mut invalid = None;
         for first in 0..certs.len() {
             let mut chain = certs.clone();
             chain[..=first].rotate_right(1);
             match CertifiedKey::from_der(chain, key.clone_key(), &provider()) {
                 Ok(certified) => return Ok(certified),
                 Err(rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => {}
-                Err(why) => return Err(Error::of(&self.key, why)),
+                // Only a later certificate can belong to the key; a root CA of version 1 is valid in a chain.
+                Err(rustls::Error::InvalidCertificate(why)) => _ = invalid.get_or_insert(why),
+                Err(_) => return Err(Error::of(&self.key, INVALID_KEY)),
             }
+        }
+        if let Some(why) = invalid {
+            let why = format!(
+                "the certificate cannot be used: {}",
+                certificate_fault(&why)
+            );
+            return Err(Error::of(&self.cert, why));
         }
         Err(Error::of(
             &self.key,
@@ -68,13 +114,15 @@ impl Identity {
     }
 
     fn no_key(&self, text: &[u8], why: &pem::Error) -> Error {
-        let encrypted = b"ENCRYPTED";
-        match text.windows(encrypted.len()).any(|part| part == encrypted) {
+        match contains(text, b"ENCRYPTED") {
             true => Error::of(
                 &self.key,
                 "the key is encrypted; `openssl pkey -in FILE -out PLAIN` writes it without a password",
             ),
-            false => Error::of(&self.key, format!("no private key is here: {why}")),
+            false => Error::of(
+                &self.key,
+                format!("no private key is here: {}", pem_fault(text, why)),
+            ),
         }
     }
 }
@@ -97,33 +145,19 @@ fn read(file: &Path) -> Result<Vec<u8>, Error> {
 }
 
 /// All of a kind that a file has; one at least.
-fn all<T: PemObject + From<Vec<u8>>>(file: &Path, kind: &str) -> Result<Vec<T>, Error> {
+pub(crate) fn all<T: PemObject + From<Vec<u8>>>(file: &Path, kind: &str) -> Result<Vec<T>, Error> {
     let text = read(file)?;
-    if text.starts_with(&DER_BEGINS) {
+    if is_der(&text) {
         return Ok(vec![text.into()]);
     }
     let found = T::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>();
-    let found = found.map_err(|why| Error::of(file, why))?;
+    let found = found.map_err(|why| Error::of(file, pem_fault(&text, &why)))?;
     match found.is_empty() {
         true => Err(Error::of(file, format!("no {kind} is here"))),
         false => Ok(found),
     }
 }
 
-fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+pub(crate) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     all(file, "certificate")
-}
-
-/// The authorities of a file.
-pub(crate) fn authorities(file: &Path) -> Result<Arc<RootCertStore>, Error> {
-    let mut roots = RootCertStore::empty();
-    for cert in certificates(file)? {
-        roots.add(cert).map_err(|why| Error::of(file, why))?;
-    }
-    Ok(Arc::new(roots))
-}
-
-/// The revocation lists of a file.
-pub(crate) fn revoked(file: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, Error> {
-    all(file, "revocation list")
 }

@@ -58,7 +58,9 @@ impl<T> Fresh<T> {
                         state.made = Arc::new(made);
                     }
                     // Perhaps only one of them is there yet: the next change is looked at.
-                    Err(error) => tracing::warn!(%error, "the certificates in use stay"),
+                    Err(error) => {
+                        tracing::warn!(%error, "certificate reload failed; keeping the current certificates")
+                    }
                 }
             }
         }

@@ -14,12 +14,16 @@ mod door;
 mod explain;
 mod files;
 mod fresh;
+mod log_budget;
+mod revocation;
 mod server;
 #[cfg(test)]
 mod tests;
+mod verifier;
 
 pub use client::{ClientFiles, Connector, trusting_nobody};
 pub use door::{Door, Stream};
 pub use explain::{explain, root_cause};
 pub use files::{Error, Identity};
+pub use log_budget::LogBudget;
 pub use server::{Acceptor, ServerFiles, Version};

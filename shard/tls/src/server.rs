@@ -1,20 +1,21 @@
 //! The accepting side.
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustls::ServerConfig;
-use rustls::server::WebPkiClientVerifier;
+use rustls::server::NoServerSessionStorage;
 use rustls::sign::SingleCertAndKey;
 use rustls::version::{TLS12, TLS13};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use crate::files::{authorities, provider, revoked};
+use crate::files::provider;
 use crate::fresh::Fresh;
-use crate::{Error, Identity, certificate};
+use crate::{Error, Identity, LogBudget, certificate, root_cause, verifier};
 
 /// A version of TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,25 +63,22 @@ impl ServerFiles {
         let builder = match &self.client_ca {
             None => builder.with_no_client_auth(),
             Some(ca) => {
-                let mut verifier =
-                    WebPkiClientVerifier::builder_with_provider(authorities(ca)?, provider());
-                if let Some(file) = &self.revoked {
-                    // An authority without a list has revoked none.
-                    verifier = verifier
-                        .with_crls(revoked(file)?)
-                        .only_check_end_entity_revocation()
-                        .allow_unknown_revocation_status();
-                }
-                let verifier = verifier.build().map_err(|why| Error::of(ca, why))?;
+                let verifier = verifier::of_clients(ca, self.revoked.as_deref())?;
                 builder.with_client_cert_verifier(verifier)
             }
         };
         let certified = self.identity.read()?;
         let expires_at = certificate::expires_at(&certified.cert[0]);
-        let expires_at = expires_at.map_err(|why| Error::of(cert, why))?;
+        let expires_at =
+            expires_at.map_err(|_| Error::of(cert, "the certificate is not valid X.509"))?;
         let certified = SingleCertAndKey::from(certified);
         let mut config = builder.with_cert_resolver(Arc::new(certified));
         config.alpn_protocols.clone_from(&self.protocols);
+        if self.client_ca.is_some() {
+            // A resumed session skips verification, so it would accept a client certificate that has expired since.
+            config.session_storage = Arc::new(NoServerSessionStorage {});
+            config.send_tls13_tickets = 0;
+        }
         Ok(Shown {
             config: Arc::new(config),
             expires_at,
@@ -91,6 +89,7 @@ impl ServerFiles {
 /// Takes connections through TLS.
 pub struct Acceptor {
     shown: Fresh<Shown>,
+    refusals: LogBudget,
     client_names: Vec<String>,
 }
 
@@ -112,6 +111,7 @@ impl Acceptor {
         ];
         Ok(Acceptor {
             client_names: files.client_names.clone(),
+            refusals: LogBudget::default(),
             shown: Fresh::new(
                 all.into_iter().flatten().collect(),
                 Box::new(move || files.shown()),
@@ -122,6 +122,35 @@ impl Acceptor {
     /// When the certificate in use expires, in seconds of Unix time.
     pub fn expires_at(&self) -> i64 {
         self.shown.get().expires_at
+    }
+
+    /// Logs why a handshake failed, at a limited rate. `remote` is "client" or "peer". A connection that merely closes, as a TCP
+    /// probe does, is not logged.
+    pub fn log_refusal(
+        &self,
+        remote: &str,
+        from: Option<SocketAddr>,
+        port: Option<u16>,
+        error: &io::Error,
+    ) {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, NotConnected, UnexpectedEof};
+        if matches!(
+            error.kind(),
+            BrokenPipe | ConnectionReset | NotConnected | UnexpectedEof
+        ) {
+            return;
+        }
+        let reason = root_cause(error);
+        if let Some(suppressed) = self.refusals.admit(from, &reason) {
+            let from = from.map(tracing::field::display);
+            tracing::warn!(
+                from,
+                port,
+                reason,
+                suppressed,
+                "{remote} refused: TLS handshake failed"
+            );
+        }
     }
 
     /// Comes to terms with a client. An error is for the log: the client is told what TLS has an alert for.

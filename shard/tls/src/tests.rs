@@ -1,3 +1,5 @@
+mod verification;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

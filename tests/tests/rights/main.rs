@@ -2,7 +2,9 @@
 //! request that there is.
 
 mod etcdctl;
+mod isolation;
 mod limits;
+mod secrets;
 mod table;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

@@ -14,7 +14,11 @@ use crate::{Group, GroupId, NodeId, ReplicaId, Revision, Rules, VnodeSet};
 /// | 3 | users, roles and quotas, restored keys |
 /// | 4 | nodes of ZooKeeper's clients |
 /// | 5 | transactions over groups that their coordinator decides without preparing them |
-pub const LEVEL: u32 = 5;
+/// | 6 | lease owners, the compaction privilege |
+pub const LEVEL: u32 = 6;
+
+/// The format level from which leases record their owner and roles record the compaction privilege.
+pub const PRIVILEGES_LEVEL: u32 = 6;
 
 /// Whatever of a cluster is not as it is meant to stay.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,6 +2,7 @@
 
 mod bytes;
 mod moves;
+mod privileges;
 mod random;
 mod replicas;
 mod verbs;

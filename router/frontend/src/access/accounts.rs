@@ -10,8 +10,8 @@ use caucus_router::{Denial, Error, Outcome, Reason};
 use prost::Message;
 use tokio::time::Instant;
 
+use super::Asks;
 use super::passwords::PASSWORD_BYTES_MAX;
-use super::{Asks, Visitor};
 use crate::Frontend;
 
 /// Whom somebody wants to know of.
@@ -50,7 +50,7 @@ impl Frontend {
         deadline: Instant,
     ) -> Result<Arc<Known>, Error> {
         let known = self.newest_accounts(deadline).await?;
-        let own = self.visitor().and_then(Visitor::name);
+        let own = self.principal().name();
         let has = |role: &str| {
             let user = known.accounts().user(own?)?;
             user.roles.iter().find(|has| *has == role)
@@ -161,6 +161,8 @@ impl Frontend {
             Ok(None) => Denial::BadPassword,
             Err(_) => Denial::Crowded,
         };
+        // An unknown name is not logged: it may be a password that was typed into the wrong field.
+        self.log_denial(accounts.user(name).map(|_| name), &denial);
         let draft = self.draft("sign_in", || name.into());
         self.note(draft, "denied").await;
         Err(Error {

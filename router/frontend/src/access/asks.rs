@@ -9,8 +9,10 @@ use caucus_api::{TxnOp, ZnodeStepKind, znode};
 pub(crate) enum Asks<'a> {
     /// Something that every user may do.
     SignedIn,
-    /// Something that everybody may do who may write any key.
-    Writes,
+    /// To compact history.
+    Compact,
+    /// To use a lease regardless of its owner and its keys, which requires write permission on all keys.
+    Lease(u64),
     /// Something that only some may do, whatever the keys.
     Duty(Duty),
     /// To do something with one key.
@@ -25,7 +27,8 @@ impl Asks<'_> {
     pub(crate) fn is_granted(&self, rights: &Rights) -> bool {
         match *self {
             Asks::SignedIn => true,
-            Asks::Writes => rights.writes(),
+            Asks::Compact => rights.compacts(),
+            Asks::Lease(_) => rights.may_all(Access::Write, &[], &[]),
             Asks::Duty(duty) => rights.has(duty),
             Asks::Key(access, key) => rights.may(access, key),
             Asks::Range(access, start, end) => rights.may_all(access, start, end),
@@ -38,7 +41,7 @@ impl Asks<'_> {
         match self {
             Asks::SignedIn | Asks::Duty(Duty::None | Duty::Status) => false,
             Asks::Key(access, _) | Asks::Range(access, ..) => *access != Access::Read,
-            Asks::Writes | Asks::Duty(_) | Asks::Txn(_) => true,
+            Asks::Compact | Asks::Lease(_) | Asks::Duty(_) | Asks::Txn(_) => true,
         }
     }
 
@@ -52,7 +55,10 @@ impl Asks<'_> {
         };
         match *self {
             Asks::SignedIn => format!("the user `{user}` may not do this"),
-            Asks::Writes => format!("the user `{user}` may write nothing"),
+            Asks::Compact => format!("the user `{user}` needs a role with the privilege `compact`"),
+            Asks::Lease(id) => format!(
+                "the user `{user}` may not use the lease {id:016x}: it belongs to another user, or has keys that `{user}` may not write"
+            ),
             Asks::Duty(duty) => {
                 let duty = format!("{duty:?}").to_lowercase();
                 format!("the user `{user}` needs a role with the duty `{duty}`")
@@ -114,7 +120,7 @@ fn may_transact(rights: &Rights, txn: &Txn) -> bool {
                 };
                 rights.may(access, &znode::key_of_step(&asked.root, step))
             }),
-            // Of a lease alone. Its keys are removed by operations of their own.
+            // Leases are authorized separately, because that reads their state (`leases`).
             Some(TxnOp::Lease(_)) | None => true,
         })
 }

@@ -81,14 +81,16 @@ impl Frontend {
 
     /// Begins a line; nothing, if nobody wants to know, or the node itself does it.
     pub(super) fn draft(&self, did: &str, about: impl FnOnce() -> Value) -> Option<Draft> {
-        let visitor = self.visitor.as_ref().filter(|_| self.is_audited())?;
+        if !self.is_audited() || self.is_system() {
+            return None;
+        }
         let now_ms = (self.options().unix_ms)();
         let now = OffsetDateTime::from_unix_timestamp_nanos(i128::from(now_ms) * 1_000_000);
         let now = now.ok().and_then(|now| now.format(&Rfc3339).ok());
         let mut line = json!({
             "time": now,
-            "user": visitor.name(),
-            "from": visitor.from.map(|from| from.to_string()),
+            "user": self.principal().name(),
+            "from": self.caller.from.map(|from| from.to_string()),
             "did": did,
         });
         let about = about();
@@ -131,7 +133,8 @@ impl Frontend {
         };
         let draft = match asks {
             Asks::SignedIn => self.draft("enter", || Value::Null),
-            Asks::Writes => self.draft("compact", || Value::Null),
+            Asks::Compact => self.draft("compact", || Value::Null),
+            Asks::Lease(id) => self.draft("use_lease", || id.to_string().into()),
             Asks::Duty(duty) => {
                 let duty = format!("{duty:?}").to_lowercase();
                 self.draft(&duty, || Value::Null)

@@ -13,7 +13,7 @@ use http::header::{AUTHORIZATION, COOKIE as COOKIES};
 use http::{HeaderMap, HeaderValue};
 use tokio::time::{Instant, sleep};
 
-use super::{Visitor, Who, tokens};
+use super::{Caller, Principal, tokens};
 use crate::Frontend;
 
 /// The cookie that the console keeps its token in.
@@ -50,27 +50,27 @@ struct Last {
     /// The version of the accounts by which it was right.
     version: u64,
     at: Instant,
-    visitor: Arc<Visitor>,
+    caller: Arc<Caller>,
 }
 
 /// A token may end meanwhile.
 const SEEN_FOR: Duration = Duration::from_secs(5);
 
 impl Seen {
-    fn visitor(&self, shown: &HeaderValue, version: u64) -> Option<Arc<Visitor>> {
+    fn caller(&self, shown: &HeaderValue, version: u64) -> Option<Arc<Caller>> {
         let last = self.0.lock().expect("no panic under this lock");
         let last = last.as_ref().filter(|last| {
             last.version == version && last.shown == shown && last.at.elapsed() < SEEN_FOR
         });
-        last.map(|last| last.visitor.clone())
+        last.map(|last| last.caller.clone())
     }
 
-    fn remember(&self, shown: HeaderValue, version: u64, visitor: Arc<Visitor>) {
+    fn remember(&self, shown: HeaderValue, version: u64, caller: Arc<Caller>) {
         let last = Last {
             shown,
             version,
             at: Instant::now(),
-            visitor,
+            caller,
         };
         *self.0.lock().expect("no panic under this lock") = Some(last);
     }
@@ -86,32 +86,33 @@ impl Frontend {
     pub(crate) async fn admit(&self, headers: &HeaderMap, peer: &Peer) -> Option<Frontend> {
         let from = Some(peer.address);
         if !self.is_guarded() {
-            let who = Who::Stranger(Denial::NotSignedIn);
-            return self.is_audited().then(|| self.of(Visitor { who, from }));
+            let principal = Principal::Anonymous(Denial::NotSignedIn);
+            let caller = || self.for_caller(Arc::new(Caller { principal, from }));
+            return self.is_audited().then(caller);
         }
         let shown = headers
             .get(AUTHORIZATION)
             .or_else(|| headers.get(TOKEN_HEADERS[0]));
         let version = self.accounts_version();
-        if let Some(visitor) = shown.and_then(|shown| peer.seen.visitor(shown, version)) {
-            return Some(self.for_visitor(visitor));
+        if let Some(caller) = shown.and_then(|shown| peer.seen.caller(shown, version)) {
+            return Some(self.for_caller(caller));
         }
-        let mut who = Box::pin(self.identify(headers, peer)).await;
-        if let Who::User { name, rights, .. } = &mut who {
+        let mut principal = Box::pin(self.identify(headers, peer)).await;
+        if let Principal::User { name, rights, .. } = &mut principal {
             let known = self.shared.roster.now();
             let found = known.as_ref().and_then(|known| known.rights(name));
             *rights = found.map(|found| (version, found));
         }
-        let is_user = matches!(who, Who::User { .. });
-        let visitor = Arc::new(Visitor { who, from });
+        let is_user = matches!(principal, Principal::User { .. });
+        let caller = Arc::new(Caller { principal, from });
         // By an older version than it was checked against, it is only checked again.
         if let Some(shown) = shown.filter(|_| is_user) {
-            peer.seen.remember(shown.clone(), version, visitor.clone());
+            peer.seen.remember(shown.clone(), version, caller.clone());
         }
-        Some(self.for_visitor(visitor))
+        Some(self.for_caller(caller))
     }
 
-    async fn identify(&self, headers: &HeaderMap, peer: &Peer) -> Who {
+    async fn identify(&self, headers: &HeaderMap, peer: &Peer) -> Principal {
         let deadline = Instant::now() + self.options().timeout;
         let roster = &self.shared.roster;
         let known = loop {
@@ -119,52 +120,51 @@ impl Frontend {
                 break known.clone();
             }
             if Instant::now() >= deadline {
-                return Who::Stranger(Denial::NotSignedIn);
+                return Principal::Anonymous(Denial::NotSignedIn);
             }
             if !roster.refresh(deadline).await {
                 sleep(ASK_AGAIN).await;
             }
         };
         let Some(shown) = shown(headers) else {
-            let certificate = peer.certificate.as_ref();
-            let name = certificate.filter(|name| known.accounts().user(name).is_some());
-            return match name {
-                Some(name) => Who::User {
+            return match &peer.certificate {
+                Some(name) if known.accounts().user(name).is_some() => Principal::User {
                     name: name.clone(),
                     since: None,
                     rights: None,
                 },
-                None => Who::Stranger(Denial::NotSignedIn),
+                Some(name) => Principal::Anonymous(Denial::UnknownCommonName(name.to_string())),
+                None => Principal::default(),
             };
         };
-        let who = self.visitor_who_shows(&known, &shown).await;
-        if let Who::User { .. } = who {
-            return who;
+        let principal = self.authenticate(&known, &shown).await;
+        if let Principal::User { .. } = principal {
+            return principal;
         }
         // The user may have come to be, or got the password, through another node just now.
         roster.refresh(deadline).await;
         let newer = roster.now().clone();
         let newer = newer.filter(|newer| newer.accounts().version() > known.accounts().version());
         match newer {
-            Some(newer) => self.visitor_who_shows(&newer, &shown).await,
-            None => who,
+            Some(newer) => self.authenticate(&newer, &shown).await,
+            None => principal,
         }
     }
 
-    async fn visitor_who_shows(&self, known: &Known, shown: &Shown) -> Who {
+    async fn authenticate(&self, known: &Known, shown: &Shown) -> Principal {
         let accounts = known.accounts();
         let (name, password) = match shown {
             Shown::Token(token) => return tokens::read(accounts, token, self.now_s()),
             Shown::Password(name, password) => (name, password),
         };
         match self.shared.passwords.check(accounts, name, password).await {
-            Ok(Some(since)) => Who::User {
+            Ok(Some(since)) => Principal::User {
                 name: name.as_str().into(),
                 since: Some(since),
                 rights: None,
             },
-            Ok(None) => Who::Stranger(Denial::BadPassword),
-            Err(_) => Who::Stranger(Denial::Crowded),
+            Ok(None) => Principal::Anonymous(Denial::BadPassword),
+            Err(_) => Principal::Anonymous(Denial::Crowded),
         }
     }
 

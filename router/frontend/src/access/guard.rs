@@ -1,7 +1,6 @@
 //! What a frontend does with the store, each only for those who may.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_accounts::{Access, Duty};
@@ -12,8 +11,8 @@ use caucus_api::{Failure, RequestBody, WriteAction};
 use caucus_client::PlacementError;
 use caucus_ring::{ClusterMap, Epoch, GroupId, NodeId, Revision};
 use caucus_router::{
-    Error, Granted, IdempotencyKey, LeaseError, LeaseStatus, Listing, Op, OpAnswer, Page,
-    PlacementFacts, Read, Readiness, RouterOptions, Transacted, Written,
+    Error, IdempotencyKey, Listing, Op, OpAnswer, Page, PlacementFacts, Read, Readiness,
+    RouterOptions, Transacted, Written,
 };
 use tokio::time::Instant;
 
@@ -30,6 +29,7 @@ impl Frontend {
         deadline: Instant,
     ) -> Result<Written, Error> {
         self.enter(of_write(&write), deadline).await?;
+        self.allow_leases_of_write(&write, deadline).await?;
         self.has_room(&write, deadline).await?;
         let did = match &write.action {
             Some(WriteAction::Delete(_)) => "delete",
@@ -126,11 +126,12 @@ impl Frontend {
 
     pub(crate) async fn txn(
         &self,
-        txn: Txn,
+        mut txn: Txn,
         name: Option<IdempotencyKey>,
         deadline: Instant,
     ) -> Result<Transacted, Error> {
         self.enter(Asks::Txn(&txn), deadline).await?;
+        self.allow_leases_of_txn(&mut txn, deadline).await?;
         self.has_room_for_txn(&txn, deadline).await?;
         let draft = self.draft_of(&txn);
         let work = self.shared.router.txn(txn, name, deadline);
@@ -139,11 +140,12 @@ impl Frontend {
 
     pub(crate) async fn txn_sparing(
         &self,
-        txn: Txn,
+        mut txn: Txn,
         sparing: Sparing,
         next: &(dyn Fn() -> Instant + Sync),
     ) -> Result<Transacted, Error> {
         self.enter(Asks::Txn(&txn), next()).await?;
+        self.allow_leases_of_txn(&mut txn, next()).await?;
         self.has_room_for_txn(&txn, next()).await?;
         let draft = self.draft_of(&txn);
         let work = self.shared.router.txn_sparing(txn, sparing, next);
@@ -165,7 +167,7 @@ impl Frontend {
         ops: Vec<Op>,
         deadline: Instant,
     ) -> Vec<Result<OpAnswer, Error>> {
-        if (self.visitor().is_none() || !self.asks_who()) && !self.has_quotas() {
+        if (self.is_system() || !self.asks_who()) && !self.has_quotas() {
             return self.shared.router.batch(ops, deadline).await;
         }
         let mut answers = Vec::with_capacity(ops.len());
@@ -176,6 +178,9 @@ impl Frontend {
                 Op::Get { key } => Asks::Key(Access::Read, key),
             };
             let mut verdict = self.enter(asks, deadline).await;
+            if let (Ok(()), Op::Write(write)) = (&verdict, &op) {
+                verdict = self.allow_leases_of_write(write, deadline).await;
+            }
             if let (Ok(()), Op::Write(write)) = (&verdict, &op) {
                 verdict = self.has_room(write, deadline).await;
             }
@@ -207,7 +212,7 @@ impl Frontend {
     }
 
     pub(crate) async fn compact(&self, revision: Revision, deadline: Instant) -> Result<(), Error> {
-        self.enter(Asks::Writes, deadline).await?;
+        self.enter(Asks::Compact, deadline).await?;
         let draft = self.draft("compact", || revision.0.into());
         let work = self.shared.router.compact(revision, deadline);
         self.noted(draft, work.await).await
@@ -223,100 +228,6 @@ fn of_write(write: &Write) -> Asks<'_> {
     match &write.action {
         Some(WriteAction::Txn(txn)) => Asks::Txn(txn),
         _ => Asks::Key(access, &write.key),
-    }
-}
-
-/// With leases. Whoever ends one removes its keys, and so must be allowed to write them.
-impl Frontend {
-    pub(crate) async fn grant(
-        &self,
-        id: Option<u64>,
-        ttl_s: u64,
-        name: Option<IdempotencyKey>,
-        deadline: Instant,
-    ) -> Result<Granted, LeaseError> {
-        self.enter(Asks::SignedIn, deadline).await?;
-        self.has_lease_left(deadline).await?;
-        let granted = self.shared.router.grant(id, ttl_s, name, deadline).await?;
-        self.has_lease(&granted);
-        Ok(granted)
-    }
-
-    pub(crate) async fn draw_beside(
-        &self,
-        key: &[u8],
-        name: Option<IdempotencyKey>,
-        deadline: Instant,
-    ) -> Result<u64, Error> {
-        self.enter(Asks::SignedIn, deadline).await?;
-        self.shared.router.draw_beside(key, name, deadline).await
-    }
-
-    pub(crate) async fn keep_alive(
-        &self,
-        id: u64,
-        deadline: Instant,
-    ) -> Result<Duration, LeaseError> {
-        self.enter(Asks::SignedIn, deadline).await?;
-        self.shared.router.keep_alive(id, deadline).await
-    }
-
-    pub(crate) async fn keep_all_alive(
-        &self,
-        ids: Vec<u64>,
-        deadline: Instant,
-    ) -> Result<Vec<(u64, Option<Duration>)>, LeaseError> {
-        self.enter(Asks::SignedIn, deadline).await?;
-        self.shared.router.keep_all_alive(ids, deadline).await
-    }
-
-    pub(crate) async fn lease(
-        &self,
-        id: u64,
-        deadline: Instant,
-    ) -> Result<LeaseStatus, LeaseError> {
-        self.enter(Asks::SignedIn, deadline).await?;
-        self.shared.router.lease(id, deadline).await
-    }
-
-    pub(crate) async fn lease_keys(
-        &self,
-        lease: &LeaseStatus,
-        deadline: Instant,
-    ) -> Result<Vec<Bytes>, LeaseError> {
-        self.keys_of(lease, Access::Read, deadline).await
-    }
-
-    pub(crate) async fn leases(&self, deadline: Instant) -> Result<Vec<LeaseStatus>, LeaseError> {
-        self.enter(Asks::SignedIn, deadline).await?;
-        self.shared.router.leases(deadline).await
-    }
-
-    pub(crate) async fn revoke(&self, id: u64, deadline: Instant) -> Result<(), LeaseError> {
-        let may_all = Asks::Range(Access::Write, &[], &[]);
-        if !matches!(self.judge(&may_all), Some(Ok(()))) {
-            self.enter(Asks::SignedIn, deadline).await?;
-            let lease = self.shared.router.lease(id, deadline).await?;
-            self.keys_of(&lease, Access::Write, deadline).await?;
-        }
-        let draft = self.draft("revoke_lease", || id.to_string().into());
-        let work = self.shared.router.revoke(id, deadline);
-        self.noted(draft, work.await).await
-    }
-
-    /// The keys of a lease, if all of them may be read or written.
-    async fn keys_of(
-        &self,
-        lease: &LeaseStatus,
-        access: Access,
-        deadline: Instant,
-    ) -> Result<Vec<Bytes>, LeaseError> {
-        self.enter(Asks::SignedIn, deadline).await?;
-        let keys = self.shared.router.lease_keys(lease, deadline).await?;
-        for key in &keys {
-            self.allow(Asks::Key(access, key), deadline).await?;
-        }
-        Ok(keys)
     }
 }
 

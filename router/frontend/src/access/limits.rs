@@ -17,7 +17,7 @@ use caucus_ring::Revision;
 use caucus_router::{Error, Granted, LeaseError, Listing, Op, OpAnswer, Outcome, Reason};
 use tokio::time::{Instant, timeout_at};
 
-use super::Who;
+use super::Principal;
 use crate::Frontend;
 use crate::metrics::{self, Limit};
 
@@ -111,7 +111,7 @@ fn limited(limit: Limit, is_write: bool, why: String) -> Error {
 impl Frontend {
     /// The limits of the visitor, if there are any.
     fn limits(&self) -> Option<(&Arc<str>, Limits)> {
-        let Who::User { name, rights, .. } = &self.visitor.as_deref()?.who else {
+        let Principal::User { name, rights, .. } = self.principal() else {
             return None;
         };
         let limits = rights.as_ref()?.1.limits();

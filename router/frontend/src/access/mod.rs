@@ -1,33 +1,33 @@
-//! Who asks, and what they may do.
+//! Authentication and authorization.
 //!
 //! ```text
-//!  request ─▶ entry: token, password, certificate ─▶ Frontend of a visitor
-//!                                                       │ get, write, txn, watches, … (guard)
+//!  request ─▶ entry: token, password, certificate ─▶ Frontend of a principal
+//!                                                       │ get, write, txn, watches, … (guard, leases)
 //!                                                       ▼
 //!                                        asks ─▶ Rights by the roster ─▶ Router
 //! ```
 //!
-//! All that protocols and recipes do with keys goes through the methods in `guard`, and there is no other way from a
-//! [`Frontend`] to its router. So a new route can't forget to ask, and one without a visitor may do nothing.
+//! Protocols and recipes reach the router only through the methods of this module, so a new route cannot skip the permission
+//! check. Every [`Frontend`] has a principal, which is anonymous until `admit` authenticates a client. Only
+//! [`Frontend::as_system`] bypasses the checks.
 //!
-//! Whoever is refused is looked at again with the newest users and roles: a right counts on all nodes as soon as it is given.
-//! Whoever takes one away is answered when all nodes that are up have heard of it.
+//! A denied request is checked again with the newest users and roles, so a granted permission applies on all nodes at once.
+//! Revoking a permission returns once every live node enforces the change.
 
 mod accounts;
 mod asks;
 mod audit;
 mod entry;
 mod guard;
+mod leases;
 mod limits;
 mod passwords;
+mod principal;
 mod tokens;
 mod watches;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
-use caucus_accounts::Rights;
-use caucus_client::Known;
 pub use caucus_client::Roster;
 use caucus_router::{Denial, Error, Outcome, Reason};
 use tokio::time::{Instant, sleep};
@@ -39,105 +39,64 @@ pub(crate) use self::entry::cookie;
 pub use self::entry::{Peer, Seen};
 pub(crate) use self::limits::Account;
 pub(crate) use self::passwords::Passwords;
+pub(crate) use self::principal::{Caller, Principal};
 pub(crate) use self::watches::Watches;
 
 use crate::Frontend;
 
-/// Somebody who asks.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Visitor {
-    pub(crate) who: Who,
-    /// The other end of the connection.
-    pub(crate) from: Option<SocketAddr>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Who {
-    /// Somebody who hasn't said who they are, or couldn't show it.
-    Stranger(Denial),
-    /// A user.
-    User {
-        name: Arc<str>,
-        /// With a token: of which password. A certificate is good whatever that is.
-        since: Option<u64>,
-        /// What the user may do by one version of the accounts.
-        rights: Option<(u64, Arc<Rights>)>,
-    },
-}
-
-impl Visitor {
-    /// Who comes without a name from nowhere.
-    pub(crate) fn stranger() -> Visitor {
-        Visitor {
-            who: Who::Stranger(Denial::NotSignedIn),
-            from: None,
-        }
-    }
-
-    pub(crate) fn name(&self) -> Option<&str> {
-        match &self.who {
-            Who::Stranger(_) => None,
-            Who::User { name, .. } => Some(name),
-        }
-    }
-
-    /// Whether the visitor may do something, by what is known.
-    fn judge(&self, known: &Known, asks: &Asks<'_>) -> Result<(), Denial> {
-        if !known.accounts().is_on() {
-            return Ok(());
-        }
-        let (name, since, before) = match &self.who {
-            Who::Stranger(denial) => return Err(denial.clone()),
-            Who::User {
-                name,
-                since,
-                rights,
-            } => (name, *since, rights),
-        };
-        let version = known.accounts().version();
-        let newer;
-        let rights = match before {
-            Some((seen, rights)) if *seen == version => rights,
-            _ => {
-                newer = known.rights(name).ok_or(Denial::BadToken)?;
-                &newer
-            }
-        };
-        if since.is_some_and(|since| since != rights.since()) {
-            return Err(Denial::BadToken);
-        }
-        match asks.is_granted(rights) {
-            true => Ok(()),
-            false => Err(Denial::NoRight(asks.refusal(name))),
-        }
-    }
-}
-
 impl Frontend {
-    /// The same for a visitor.
-    pub(crate) fn of(&self, visitor: Visitor) -> Frontend {
-        self.for_visitor(Arc::new(visitor))
-    }
-
-    fn for_visitor(&self, visitor: Arc<Visitor>) -> Frontend {
+    fn for_caller(&self, caller: Arc<Caller>) -> Frontend {
         Frontend {
             shared: self.shared.clone(),
-            visitor: Some(visitor),
+            caller,
         }
     }
 
-    /// The same for the node itself, which may do everything. For what it does for all visitors together, after each of them has
-    /// been asked for the right to it.
+    /// A handle with every permission. It is for the node's background work, and for work that is shared by clients which were
+    /// each authorized before.
+    #[must_use]
+    pub fn as_system(&self) -> Frontend {
+        self.for_caller(Arc::new(Caller {
+            principal: Principal::System,
+            from: None,
+        }))
+    }
+
+    /// See [`as_system`](Self::as_system).
     pub(crate) fn itself(&self) -> Frontend {
-        Frontend {
-            shared: self.shared.clone(),
-            visitor: None,
-        }
+        self.as_system()
     }
 
-    /// Who asks; `None`: the node itself.
-    pub(crate) fn visitor(&self) -> Option<&Visitor> {
-        self.visitor.as_deref()
+    /// The identity on whose behalf this handle acts.
+    pub(crate) fn principal(&self) -> &Principal {
+        &self.caller.principal
+    }
+
+    fn is_system(&self) -> bool {
+        matches!(self.principal(), Principal::System)
+    }
+
+    /// Whether the cluster's format level records lease owners and the compaction privilege.
+    pub(crate) fn records_privileges(&self) -> bool {
+        let map = self.map();
+        map.is_some_and(|map| map.under_way().level >= caucus_ring::PRIVILEGES_LEVEL)
+    }
+
+    /// Logs why a client is refused, at a limited rate. Failed authentication and missing permissions have separate budgets.
+    fn log_denial(&self, user: Option<&str>, denial: &Denial) {
+        let (budget, what) = match denial {
+            Denial::NoRight(_) => (&self.shared.denial_log, "permission denied"),
+            Denial::NotSignedIn
+            | Denial::UnknownCommonName(_)
+            | Denial::BadToken
+            | Denial::BadPassword
+            | Denial::Crowded => (&self.shared.authentication_log, "authentication failed"),
+        };
+        let reason = denial.to_string();
+        if let Some(suppressed) = budget.admit(self.caller.from, &reason) {
+            let from = self.caller.from.map(tracing::field::display);
+            tracing::warn!(from, user, reason, suppressed, "client refused: {what}");
+        }
     }
 
     /// Whether rights are checked, as far as is known.
@@ -151,11 +110,11 @@ impl Frontend {
         self.is_audited() || self.is_guarded()
     }
 
-    /// Refuses what the visitor may not do.
+    /// Refuses an action that the principal may not perform.
     ///
     /// # Errors
     ///
-    /// [`Reason::Denied`]; or the placement group hasn't said yet who may do what.
+    /// [`Reason::Denied`]; or the permissions cannot be loaded from the placement group.
     pub(crate) async fn allow(&self, asks: Asks<'_>, deadline: Instant) -> Result<(), Error> {
         match self.judge(&asks) {
             Some(Ok(())) => Ok(()),
@@ -163,7 +122,7 @@ impl Frontend {
         }
     }
 
-    /// The same for what counts as a request of the visitor.
+    /// Like `allow`, and counts one request against the user's rate limit.
     async fn enter(&self, asks: Asks<'_>, deadline: Instant) -> Result<(), Error> {
         self.allow(asks, deadline).await?;
         self.spend(asks.is_write())
@@ -171,11 +130,8 @@ impl Frontend {
 
     /// `None`: nothing is known yet.
     pub(crate) fn judge(&self, asks: &Asks<'_>) -> Option<Result<(), Denial>> {
-        let Some(visitor) = &self.visitor else {
-            return Some(Ok(()));
-        };
         let known = self.shared.roster.now();
-        Some(visitor.judge(known.as_ref()?, asks))
+        self.principal().judge(known.as_deref(), asks)
     }
 
     #[cold]
@@ -188,9 +144,12 @@ impl Frontend {
             let is_new = self.shared.roster.refresh(deadline).await;
             let reason = match self.judge(&asks) {
                 Some(Ok(())) => return Ok(()),
-                Some(Err(denial)) => Reason::Denied(denial),
+                Some(Err(denial)) => {
+                    self.log_denial(self.principal().name(), &denial);
+                    Reason::Denied(denial)
+                }
                 None if is_new || Instant::now() >= deadline => {
-                    let why = "the placement group doesn't say who may do what".to_owned();
+                    let why = "cannot load permissions: placement group unavailable".to_owned();
                     Reason::Unavailable(why)
                 }
                 None => {

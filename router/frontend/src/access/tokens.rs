@@ -6,7 +6,7 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use caucus_accounts::Accounts;
 use caucus_router::Denial;
 
-use super::Who;
+use super::Principal;
 
 /// A token is good for so many seconds. Clients of etcd may ask for one at their start and never again.
 pub(crate) const LIFETIME_S: u64 = 30 * 24 * 3600;
@@ -27,18 +27,18 @@ pub(super) fn issue(accounts: &Accounts, user: &str, now_s: u64) -> Option<(Stri
 }
 
 /// Whom a token names.
-pub(super) fn read(accounts: &Accounts, token: &str, now_s: u64) -> Who {
-    known(accounts, token, now_s).unwrap_or(Who::Stranger(Denial::BadToken))
+pub(super) fn read(accounts: &Accounts, token: &str, now_s: u64) -> Principal {
+    known(accounts, token, now_s).unwrap_or(Principal::Anonymous(Denial::BadToken))
 }
 
-fn known(accounts: &Accounts, token: &str, now_s: u64) -> Option<Who> {
+fn known(accounts: &Accounts, token: &str, now_s: u64) -> Option<Principal> {
     let token = BASE64_URL_SAFE_NO_PAD.decode(token).ok()?;
     let (signed, signature) = token.split_at_checked(token.len().checked_sub(SIGNATURE)?)?;
     hmac::verify(&key(accounts), signed, signature).ok()?;
     let (since, rest) = signed.split_first_chunk()?;
     let (until, name) = rest.split_first_chunk()?;
     let name = std::str::from_utf8(name).ok()?;
-    (now_s < u64::from_be_bytes(*until)).then(|| Who::User {
+    (now_s < u64::from_be_bytes(*until)).then(|| Principal::User {
         name: name.into(),
         since: Some(u64::from_be_bytes(*since)),
         rights: None,
@@ -76,12 +76,12 @@ mod tests {
     fn a_token_is_good_for_its_time_and_its_cluster_and_no_other() {
         let (here, elsewhere) = (accounts("a"), accounts("b"));
         let (token, until) = issue(&here, ROOT, 1000).expect("there is one");
-        let user = Who::User {
+        let user = Principal::User {
             name: ROOT.into(),
             since: Some(1),
             rights: None,
         };
-        let bad = Who::Stranger(Denial::BadToken);
+        let bad = Principal::Anonymous(Denial::BadToken);
         assert_eq!(read(&here, &token, until - 1), user);
         assert_eq!(read(&here, &token, until), bad);
         assert_eq!(read(&elsewhere, &token, 1000), bad);

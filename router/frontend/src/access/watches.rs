@@ -60,7 +60,7 @@ impl Watches {
         spec: &WatchSpec,
         deadline: Instant,
     ) -> Result<Revision, Error> {
-        if self.router.visitor().is_some() {
+        if !self.router.is_system() {
             let seen = Seen {
                 start: spec.start.clone(),
                 end: spec.end.clone(),

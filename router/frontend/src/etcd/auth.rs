@@ -36,12 +36,14 @@ impl Etcd {
         self.router.accounts(about, deadline).await.map_err(refused)
     }
 
-    /// The hash of a password; nothing for users without one.
-    async fn hashed(&self, password: &str, has_none: bool) -> Result<String, Status> {
-        match has_none {
-            true => Ok(String::new()),
-            false => self.router.hash(password.to_owned()).await.map_err(refused),
+    /// Hashes the password of a request. `supplied_hash` is its `hashedPassword`, which etcd uses if `password` is empty.
+    async fn hashed(&self, password: &str, supplied_hash: &str) -> Result<String, Status> {
+        if password.is_empty() && !supplied_hash.is_empty() {
+            return Err(Status::invalid_argument(
+                "caucus: hashedPassword is not supported; send the password itself",
+            ));
         }
+        self.router.hash(password.to_owned()).await.map_err(refused)
     }
 }
 
@@ -110,7 +112,10 @@ answers! {
     user_add(AuthUserAddRequest) -> AuthUserAddResponse: |etcd, asked, deadline| Box::pin(async move {
         let name = named(asked.name, Refusal::UserEmpty)?;
         let has_none = asked.options.is_some_and(|options| options.no_password);
-        let password = etcd.hashed(&asked.password, has_none).await?;
+        let password = match has_none {
+            true => String::new(),
+            false => etcd.hashed(&asked.password, &asked.hashed_password).await?,
+        };
         let header = etcd.change(Change::AddUser(NewUser { name, password }), deadline).await?;
         Ok(pb::AuthUserAddResponse { header })
     });
@@ -130,7 +135,7 @@ answers! {
     });
     user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse:
         |etcd, asked, deadline| Box::pin(async move {
-            let password = etcd.hashed(&asked.password, false).await?;
+            let password = etcd.hashed(&asked.password, &asked.hashed_password).await?;
             let change = Change::SetPassword(NewUser { name: asked.name, password });
             let header = etcd.change(change, deadline).await?;
             Ok(pb::AuthUserChangePasswordResponse { header })

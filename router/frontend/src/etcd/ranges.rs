@@ -50,7 +50,7 @@ impl Etcd {
         let question = request.encode_to_vec().into();
         // For all who ask, each of whom may.
         let this = Etcd {
-            router: self.router.itself(),
+            router: self.router.as_system(),
             ..self.clone()
         };
         let reading = Arc::new(move || {

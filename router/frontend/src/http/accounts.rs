@@ -15,7 +15,7 @@ mod permission;
 use std::sync::Arc;
 
 use caucus_accounts::{
-    Accounts, Change, Duty, Limits, NewRole, ROOT, Refusal, Role, Settled, User,
+    Accounts, Change, Duty, Limits, NAME_BYTES_MAX, NewRole, ROOT, Refusal, Role, Settled, User,
 };
 use caucus_client::Known;
 use http::header::{CACHE_CONTROL, SET_COOKIE};
@@ -74,6 +74,16 @@ struct WantedRole {
     #[serde(default)]
     duty: WantedDuty,
     limits: Option<WantedLimits>,
+    /// All privileges of the role. If the field is omitted, an existing role keeps its privileges and a new role has none.
+    privileges: Option<Vec<Privilege>>,
+}
+
+/// A cluster-wide operation that a role may perform.
+#[derive(PartialEq, serde::Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
+enum Privilege {
+    Compact,
 }
 
 /// The most that each user with the role gets at one node; without a number, as much as there is.
@@ -168,7 +178,7 @@ pub(super) async fn handle(
 
 async fn state(router: &Frontend, deadline: Instant) -> Result<Answer, Problem> {
     let known = router.newest_accounts(deadline).await?;
-    let name = router.visitor().and_then(|visitor| visitor.name());
+    let name = router.principal().name();
     let rights = name.and_then(|name| known.rights(name));
     let has = |duty: &Duty| rights.as_ref().is_some_and(|rights| rights.has(*duty));
     let duties = [Duty::Admin, Duty::Rebalance, Duty::Status];
@@ -242,6 +252,12 @@ async fn of_user(
             let known = router.accounts(About::All, deadline).await?;
             let before = known.accounts().user(&name);
             let roles = roles.or_else(|| Some(before?.roles.clone()));
+            let mut all = roles.iter().flatten();
+            if let Some(missing) = all.find(|role| role_of(known.accounts(), role).is_none()) {
+                let missing: String = missing.chars().take(NAME_BYTES_MAX).collect();
+                let why = format!("{}: `{missing}`", Refusal::NoRole);
+                return Err(Problem::new(Code::RoleNotFound, why));
+            }
             let password = match password {
                 Some(password) => Some(router.hash(password).await?),
                 None => None,
@@ -280,6 +296,7 @@ async fn of_role(
                 permissions,
                 duty,
                 limits,
+                privileges,
             } = wanted;
             let permissions = permissions.into_iter().map(Permitted::permission);
             let duty = match duty {
@@ -296,7 +313,13 @@ async fn of_role(
                     watches: limits.watches.unwrap_or(0),
                     leases: limits.leases.unwrap_or(0),
                 }),
+                compact: privileges.map(|privileges| privileges.contains(&Privilege::Compact)),
             };
+            if role.compacts() != role.writes() && !router.records_privileges() {
+                router.allow(Asks::Duty(Duty::Admin), deadline).await?;
+                let why = "the privilege `compact` requires format level 6; until `caucus cluster upgrade`, write permission implies it";
+                return Err(Problem::new(Code::MixedVersions, why));
+            }
             Change::SetRole(NewRole {
                 name: name.clone(),
                 role: Some(role),
@@ -377,6 +400,8 @@ fn role(name: &str, role: &Role) -> Value {
         _ => role.permissions.iter().map(permission::shown).collect(),
     };
     let mut shown = json!({ "name": name, "permissions": permissions, "duty": word_of(duty) });
+    let compacts = role.compacts() || duty == Duty::Admin;
+    shown["privileges"] = Vec::from_iter(compacts.then_some("compact")).into();
     let limits = role.limits.unwrap_or_default();
     let limits = [
         ("requests_per_s", limits.requests),

@@ -65,7 +65,7 @@ impl Front {
         shutdown: CancellationToken,
     ) -> Arc<Front> {
         let cold = Cold {
-            router: router.itself(),
+            router: router.as_system(),
             metrics_text: here.metrics_text,
             backups: here.backups,
         };
@@ -304,11 +304,11 @@ impl Front {
 
     /// Refuses who may not do something with a route that isn't for all.
     async fn allow(&self, asked: Asked<'_>, asks: Asks<'_>) -> Result<(), Problem> {
-        let Some(visitor) = asked.visitor.filter(|_| !asked.is_for_all()) else {
+        if asked.is_for_all() {
             return Ok(());
-        };
+        }
         let deadline = asked.started + self.router.options().timeout;
-        Ok(visitor.allow(asks, deadline).await?)
+        Ok(self.router(asked).allow(asks, deadline).await?)
     }
 
     async fn refuse(
@@ -322,7 +322,7 @@ impl Front {
         self.answered(asked, method, whole(problem.into_response()))
     }
 
-    /// The frontend of who asks.
+    /// The frontend of the request's principal; anonymous if the client was not authenticated.
     fn router<'a>(&'a self, asked: Asked<'a>) -> &'a Frontend {
         asked.visitor.unwrap_or(&self.router)
     }

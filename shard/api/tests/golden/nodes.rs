@@ -96,3 +96,16 @@ fn steps_and_sessions() {
     };
     check(session, SESSION);
 }
+
+/// A lease of format level 5 has no owner, and level 6 only appends the field.
+#[test]
+fn lease_owners() {
+    use prost::Message as _;
+
+    let level_5 = b"\x08\x09\x10\x1e";
+    let mut lease = Lease::decode(&level_5[..]).expect("a lease");
+    assert_eq!((lease.grant, lease.ttl_s, &*lease.owner), (9, 30, ""));
+    assert_eq!(lease.encode_to_vec(), level_5);
+    lease.owner = "ann".to_owned();
+    assert_eq!(lease.encode_to_vec(), b"\x08\x09\x10\x1e\x42\x03ann");
+}

@@ -109,6 +109,7 @@ fn of_roles() -> Vec<Operation> {
         .texts("name")
         .list("permissions", permission::described())
         .has("duty", word(DUTIES))
+        .list("privileges", word("compact"))
         .has(
             "limits?",
             fields().numbers("requests_per_s? watches? leases?"),

@@ -302,8 +302,8 @@ pub async fn leave(
     if let Some(ProblemKind::LeaseHasKeys) = done.problem.map(|problem| problem.kind()) {
         let steps = TxnBuilder::new().if_created(key, token).remove(key);
         done = router.execute(steps, None, deadline).await?;
-        if let Err(LeaseError::Store(error)) = router.revoke(lease, deadline).await {
-            return Err(error.into());
+        if done.held {
+            router.revoke_released(lease, deadline).await?;
         }
     }
     if !done.held || done.problem.is_some() {

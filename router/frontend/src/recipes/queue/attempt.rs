@@ -298,10 +298,7 @@ async fn leave(
 ) -> Result<Option<Revision>, caucus_router::Error> {
     let done = router.execute(steps, None, deadline).await?;
     if let Some(lease) = own_lease.filter(|_| done.held) {
-        match router.revoke(lease, deadline).await {
-            Ok(()) | Err(LeaseError::NotFound | LeaseError::Exists) => {}
-            Err(LeaseError::Store(error)) => return Err(error),
-        }
+        router.revoke_released(lease, deadline).await?;
     }
     Ok(done.held.then_some(done.store))
 }

@@ -148,7 +148,7 @@ impl Frontend {
             let (sender, commands) = mpsc::unbounded_channel();
             followed.insert(queue.prefix.clone(), sender.clone());
             // For all who wait, each of whom has written there.
-            let follower = Follower::new(self.itself(), queue.clone(), seen, commands);
+            let follower = Follower::new(self.as_system(), queue.clone(), seen, commands);
             tokio::spawn(follower.run());
             sender
         });

@@ -5,16 +5,17 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval_at, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::networks::{Network, connect};
 use super::{Check, Error, Health, Instance, Probe, Status, heartbeat, instance_key};
 use crate::Frontend;
 use crate::metrics::SERVICES_CHECK_SECONDS;
@@ -41,21 +42,31 @@ pub(super) fn index_key(service: &str, id: &str) -> Bytes {
     key.into()
 }
 
+/// Whether a key is an entry of the index, which only nodes write.
+pub(crate) fn is_index_key(key: &[u8]) -> bool {
+    key.starts_with(&directory(KIND, NAME))
+}
+
 fn parse_index_key(key: &[u8]) -> Option<(String, String)> {
     let rest = key.strip_prefix(&directory(KIND, NAME)[..])?;
     let (service, id) = std::str::from_utf8(rest).ok()?.split_once('\0')?;
     Some((service.to_owned(), id.to_owned()))
 }
 
-/// Checks what is to be checked, if this router is the one that does, until it is told to stop.
-pub fn run(router: Frontend, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
-    Box::pin(check_all(router, shutdown))
+/// Runs the health checks while this router is elected to, until `shutdown`. Checks connect only to the `allowed` networks; an
+/// empty list allows all but link-local addresses.
+pub fn run(
+    router: Frontend,
+    allowed: &[Network],
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    Box::pin(check_all(router.as_system(), allowed.into(), shutdown))
 }
 
-async fn check_all(router: Frontend, shutdown: CancellationToken) {
+async fn check_all(router: Frontend, allowed: Arc<[Network]>, shutdown: CancellationToken) {
     let work = async {
         loop {
-            if let Err(error) = turn(&router).await {
+            if let Err(error) = turn(&router, &allowed).await {
                 tracing::debug!(%error, "checks begin anew");
             }
             sleep(AGAIN_AFTER).await;
@@ -64,7 +75,7 @@ async fn check_all(router: Frontend, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(work).await;
 }
 
-async fn turn(router: &Frontend) -> Result<(), caucus_router::Error> {
+async fn turn(router: &Frontend, allowed: &Arc<[Network]>) -> Result<(), caucus_router::Error> {
     let deadline = || Instant::now() + router.options().timeout;
     let mut index = Mirror::open(router, &directory(KIND, NAME), deadline()).await?;
     while index.keys().is_empty() {
@@ -83,7 +94,7 @@ async fn turn(router: &Frontend) -> Result<(), caucus_router::Error> {
         Err(elections::Error::Store(error)) => return Err(error),
         Err(_) => return Ok(()),
     };
-    let led = lead(router, &mut index, elected.lease).await;
+    let led = lead(router, allowed, &mut index, elected.lease).await;
     let candidate = (&elected.key, elected.token);
     // If this fails, its time ends it.
     _ = elections::resign(router, &name, candidate, None, deadline()).await;
@@ -93,6 +104,7 @@ async fn turn(router: &Frontend) -> Result<(), caucus_router::Error> {
 /// Until nothing is to be checked any more, or the lease is lost.
 async fn lead(
     router: &Frontend,
+    allowed: &Arc<[Network]>,
     index: &mut Mirror,
     lease: u64,
 ) -> Result<(), caucus_router::Error> {
@@ -116,9 +128,10 @@ async fn lead(
                 let stop = CancellationToken::new();
                 let (router, service, id) = (router.clone(), service.clone(), id.clone());
                 let (ended, stopped) = (stop.clone().drop_guard(), stop.clone());
+                let allowed = allowed.clone();
                 checks.spawn(async move {
                     let _ended = ended;
-                    let work = watch_over(&router, &service, &id);
+                    let work = watch_over(&router, &allowed, &service, &id);
                     stopped.run_until_cancelled(work).await;
                 });
                 stop
@@ -144,7 +157,7 @@ async fn lead(
 }
 
 /// Checks an instance again and again, as long as it wants that.
-async fn watch_over(router: &Frontend, service: &str, id: &str) {
+async fn watch_over(router: &Frontend, allowed: &[Network], service: &str, id: &str) {
     loop {
         let deadline = Instant::now() + router.options().timeout;
         let key = instance_key(service, id);
@@ -158,7 +171,7 @@ async fn watch_over(router: &Frontend, service: &str, id: &str) {
             return;
         };
         let begun = Instant::now();
-        let health = probe(&instance, &check).await;
+        let health = probe(allowed, &instance, &check).await;
         metrics::histogram!(SERVICES_CHECK_SECONDS, "result" => health.status.name())
             .record(begun.elapsed().as_secs_f64());
         let deadline = Instant::now() + router.options().timeout;
@@ -171,15 +184,15 @@ async fn watch_over(router: &Frontend, service: &str, id: &str) {
 }
 
 /// The health of an instance, as far as it can be found out from here.
-async fn probe(instance: &Instance, check: &Check) -> Health {
+async fn probe(allowed: &[Network], instance: &Instance, check: &Check) -> Health {
     let limit = Duration::from_secs(check.timeout);
     let asked = timeout(limit, async {
         match &check.probe {
             Probe::Tcp(port) => {
-                let connected = TcpStream::connect((host(&instance.address), *port)).await;
+                let connected = connect(allowed, host(&instance.address), *port).await;
                 connected.map(|_| (Status::Passing, "connected".to_owned()))
             }
-            Probe::Http(path) => get(&instance.address, instance.port, path).await,
+            Probe::Http(path) => get(allowed, &instance.address, instance.port, path).await,
         }
     });
     let (status, note) = match asked.await {
@@ -209,9 +222,14 @@ pub fn can_be_asked(address: &str) -> bool {
 }
 
 /// The status line of an answer is all that is wanted of it.
-async fn get(address: &str, port: u16, path: &str) -> std::io::Result<(Status, String)> {
+async fn get(
+    allowed: &[Network],
+    address: &str,
+    port: u16,
+    path: &str,
+) -> std::io::Result<(Status, String)> {
     let host = host(address);
-    let mut stream = TcpStream::connect((host, port)).await?;
+    let mut stream = connect(allowed, host, port).await?;
     let host = match is_ipv6(host) {
         true => format!("[{host}]"),
         false => host.to_owned(),

@@ -14,10 +14,12 @@
 pub mod check;
 pub(super) mod http;
 mod instance;
+mod networks;
 mod register;
 mod show;
 
 pub use self::instance::{Check, Health, Instance, Probe, Status};
+pub use self::networks::Network;
 pub use self::register::{deregister, heartbeat, register};
 pub use self::show::{Registered, Watch, show};
 

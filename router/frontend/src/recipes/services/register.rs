@@ -4,7 +4,7 @@ use bytes::Bytes;
 use caucus_api::shard::{Put, Record};
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
-use caucus_router::{LeaseError, Outcome};
+use caucus_router::Outcome;
 use tokio::time::Instant;
 
 use super::check::index_key;
@@ -107,7 +107,7 @@ pub async fn register(
             continue;
         }
         for before in found.leases() {
-            end(router, before, deadline).await?;
+            router.revoke_released(before, deadline).await?;
         }
         // The index is the nodes' own.
         let index = index_key(service, id);
@@ -124,18 +124,11 @@ pub async fn register(
             None if found.has_check() => still.remove(&index),
             None => return Ok(done.store),
         };
-        let indexed = router.itself().execute(index, None, deadline).await;
+        let indexed = router.as_system().execute(index, None, deadline).await;
         indexed.map_err(done_before)?;
         return Ok(done.store);
     }
     Err(Error::Contended)
-}
-
-async fn end(router: &Frontend, lease: u64, deadline: Instant) -> Result<(), Error> {
-    match router.revoke(lease, deadline).await {
-        Ok(()) | Err(LeaseError::NotFound | LeaseError::Exists) => Ok(()),
-        Err(LeaseError::Store(error)) => Err(done_before(error).into()),
-    }
 }
 
 /// Of what follows a step that was executed: then the whole isn't undone.
@@ -215,14 +208,14 @@ pub async fn deregister(
         .remove(&keys.why);
     let done = router.execute(steps, None, deadline).await?;
     for lease in found.leases() {
-        end(router, lease, deadline).await?;
+        router.revoke_released(lease, deadline).await?;
     }
     // Without an instance: an earlier try may have got no further.
     if found.instance.is_none() || found.has_check() {
         // It may have been registered again meanwhile.
         let steps = TxnBuilder::new().if_created(&keys.instance, 0);
         let steps = steps.remove(&index_key(service, id));
-        let removed = router.itself().execute(steps, None, deadline).await;
+        let removed = router.as_system().execute(steps, None, deadline).await;
         removed.map_err(done_before)?;
     }
     match found.instance {

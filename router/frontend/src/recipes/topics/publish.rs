@@ -66,7 +66,7 @@ pub async fn publish(
             && let Some(turn) = retain::Turn::take(router, topic)
         {
             // What the topic's policy wants is done whoever publishes.
-            let (router, topic) = (router.itself(), topic.to_owned());
+            let (router, topic) = (router.as_system(), topic.to_owned());
             tokio::spawn(async move {
                 let _turn = turn;
                 let deadline = Instant::now() + router.options().timeout;

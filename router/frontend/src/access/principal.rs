@@ -1,0 +1,98 @@
+//! The identity on whose behalf a [`Frontend`](crate::Frontend) acts.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use caucus_accounts::Rights;
+use caucus_client::Known;
+use caucus_router::Denial;
+
+use super::Asks;
+
+/// An identity. The default is anonymous.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Principal {
+    /// The node, which has every permission.
+    System,
+    /// A client without valid credentials, with the error that its requests receive while authentication is enabled.
+    Anonymous(Denial),
+    /// An authenticated user.
+    User {
+        name: Arc<str>,
+        /// The version of the password that authenticated the user; `None` for a client certificate.
+        since: Option<u64>,
+        /// The user's permissions, cached for one version of the accounts.
+        rights: Option<(u64, Arc<Rights>)>,
+    },
+}
+
+impl Default for Principal {
+    fn default() -> Principal {
+        Principal::Anonymous(Denial::NotSignedIn)
+    }
+}
+
+/// A principal, and the remote address of its connection.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Caller {
+    pub(crate) principal: Principal,
+    pub(crate) from: Option<SocketAddr>,
+}
+
+impl Principal {
+    /// The user name, if the principal is a user.
+    pub(crate) fn name(&self) -> Option<&str> {
+        match self {
+            Principal::System | Principal::Anonymous(_) => None,
+            Principal::User { name, .. } => Some(name),
+        }
+    }
+
+    /// Whether the principal may perform an action; `None`: the accounts are not loaded yet.
+    pub(super) fn judge(
+        &self,
+        known: Option<&Known>,
+        asks: &Asks<'_>,
+    ) -> Option<Result<(), Denial>> {
+        let (name, since, cached) = match self {
+            Principal::System => return Some(Ok(())),
+            Principal::Anonymous(_) | Principal::User { .. } if !known?.accounts().is_on() => {
+                return Some(Ok(()));
+            }
+            Principal::Anonymous(denial) => return Some(Err(denial.clone())),
+            Principal::User {
+                name,
+                since,
+                rights,
+            } => (name, *since, rights),
+        };
+        let known = known?;
+        let newer;
+        let rights = match cached {
+            Some((version, rights)) if *version == known.accounts().version() => Some(rights),
+            Some(_) | None => {
+                newer = known.rights(name);
+                newer.as_ref()
+            }
+        };
+        let rights = rights.filter(|rights| since.is_none_or(|since| since == rights.since()));
+        Some(match rights {
+            None => Err(Denial::BadToken),
+            Some(rights) if asks.is_granted(rights) => Ok(()),
+            Some(_) => Err(Denial::NoRight(asks.refusal(name))),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_system_is_authorized_before_the_accounts_are_loaded() {
+        let default = Caller::default().principal;
+        assert_eq!(default, Principal::Anonymous(Denial::NotSignedIn));
+        assert_eq!(default.judge(None, &Asks::SignedIn), None);
+        assert_eq!(Principal::System.judge(None, &Asks::Compact), Some(Ok(())));
+    }
+}
