@@ -89,6 +89,7 @@ pub(crate) struct TlsArgs {
     #[arg(
         long = "key",
         env = "CAUCUS_KEY",
+        hide_env_values = true,
         value_name = "FILE",
         requires = "tls_cert"
     )]
@@ -137,8 +138,11 @@ pub(crate) fn listed(endpoints: &[String]) -> Vec<String> {
 }
 
 fn connect(bases: &[String], timeout: Duration, files: &ClientFiles) -> Result<Endpoints, Fatal> {
-    let endpoints = Endpoints::with_tls(bases, timeout, files);
-    endpoints.map_err(|bad| Fatal::setup(format!("--endpoints: {bad}")))
+    Endpoints::with_tls(bases, timeout, files).map_err(|bad| match files.check() {
+        // The error is about a certificate file, which it names.
+        Err(error) if error.to_string() == bad.to_string() => Fatal::setup(error),
+        Ok(()) | Err(_) => Fatal::setup(format!("--endpoints: {bad}")),
+    })
 }
 
 /// The nodes of a development cluster.

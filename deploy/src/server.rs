@@ -126,7 +126,7 @@ pub(crate) fn check(args: ConfigArgs) -> Result<(), Fatal> {
     for warning in warnings {
         eprintln!("warning: {warning}");
     }
-    print_bytes(config.to_toml().as_bytes())
+    print_bytes(config.redacted().to_toml().as_bytes())
 }
 
 fn layers(args: ConfigArgs) -> Result<Layers, config::Error> {

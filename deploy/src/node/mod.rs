@@ -197,7 +197,9 @@ async fn back_up(
 ) {
     if let Some(schedule) = schedule {
         let frontend = Frontend::new(roles.router.clone(), roles.roster.clone(), None);
-        schedule.run(frontend, &roles.router, node, shutdown).await;
+        schedule
+            .run(frontend.as_system(), &roles.router, node, shutdown)
+            .await;
     }
 }
 
@@ -353,7 +355,11 @@ async fn take_clients(
     }
     let (audit, log) = audit.unzip();
     let frontend = Frontend::new(router, roles.roster.clone(), audit);
-    let checks = tokio::spawn(services::check::run(frontend.clone(), shutdown.clone()));
+    let checks = tokio::spawn(services::check::run(
+        frontend.clone(),
+        &config.services.check_networks,
+        shutdown.clone(),
+    ));
     let strangers = tell_of_strangers(config.listen.client, roles.roster.clone());
     let strangers = tokio::spawn(strangers);
     let number = here.node.node();

@@ -17,7 +17,7 @@ use tonic::Status;
 /// Why somebody may not do something.
 pub(super) fn denied(denial: Denial) -> Refusal {
     match denial {
-        Denial::NotSignedIn => Refusal::UserEmpty,
+        Denial::NotSignedIn | Denial::UnknownCommonName(_) => Refusal::UserEmpty,
         Denial::BadToken => Refusal::InvalidAuthToken,
         Denial::BadPassword => Refusal::AuthFailed,
         Denial::Crowded => Refusal::TooManyRequests,

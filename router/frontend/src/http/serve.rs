@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_tls::{Door, Stream, explain};
+use caucus_tls::{Door, Stream};
 use futures::future::BoxFuture;
 use http::header::CONNECTION;
 use http::{HeaderValue, Request, Version};
@@ -30,7 +30,7 @@ use super::idle::{Answering, Calls};
 use super::traces::Traces;
 use super::wire;
 use crate::Frontend;
-use crate::access::{Peer, Seen, Visitor};
+use crate::access::{Peer, Seen};
 use crate::etcd::{EtcdOptions, NodeFacts};
 use crate::metrics::HTTP_CONNECTIONS;
 
@@ -113,7 +113,6 @@ async fn accept_all(
     here: Here,
     shutdown: CancellationToken,
 ) {
-    let router = router.of(Visitor::stranger());
     let front = Front::new(router, here, &options, shutdown.clone());
     let builder = Arc::new(builder(&options));
     let options = Arc::new(options);
@@ -198,15 +197,8 @@ pub(crate) async fn enter(
         entered = timeout(patience, door.enter(stream)) => entered,
         () = shutdown.cancelled() => return None,
     };
-    // Too slow, if there is nothing.
-    let stream = match entered.ok()? {
-        Ok(stream) => stream,
-        Err(error) => {
-            let why = explain(&error).unwrap_or_else(|| error.to_string());
-            tracing::debug!(why, "a client is not let in");
-            return None;
-        }
-    };
+    // The door logs a failed handshake.
+    let stream = entered.ok()?.ok()?;
     let peer = Peer {
         address,
         certificate: stream.certified_name().map(Arc::from),

@@ -15,7 +15,6 @@ use tokio_util::task::TaskTracker;
 use super::tree::Tree;
 use super::{connection, due};
 use crate::Frontend;
-use crate::access::Visitor;
 use crate::http::{accept, enter};
 
 /// A client that hasn't said who it is by then is left.
@@ -101,6 +100,6 @@ async fn welcome(accepted: (TcpStream, SocketAddr), tree: &Arc<Tree>, cut: Cance
         return;
     };
     let visitor = tree.frontend.admit(&Default::default(), &peer).await;
-    let visitor = visitor.unwrap_or_else(|| tree.frontend.of(Visitor::stranger()));
+    let visitor = visitor.unwrap_or_else(|| tree.frontend.clone());
     connection::talk(stream, peer, visitor, tree, (GREETING_MAX, cut)).await;
 }

@@ -78,12 +78,6 @@ impl Tree {
         deadline: Instant,
     ) -> Result<Option<Session>, Failure> {
         let frontend = self.frontend.itself();
-        // First: it mustn't end between the two.
-        let life = match frontend.keep_alive(id, deadline).await {
-            Ok(life) => life,
-            Err(LeaseError::NotFound) => return Ok(None),
-            Err(error) => return Err(error.into()),
-        };
         let attach = LeaseStep {
             secret: secret.clone(),
             ..lease_step(LeaseStepKind::Attach, id)
@@ -91,12 +85,17 @@ impl Tree {
         let txn = TxnBuilder::new().lease(attach).build();
         let done = frontend.txn(txn, None, deadline).await?.done;
         match done.problem.map(|problem| problem.kind()) {
-            None => Ok(Some(Session {
-                id,
-                attach: done.revision,
-                life,
-                secret,
-            })),
+            // The lease is renewed only after the password was verified.
+            None => match frontend.keep_alive(id, deadline).await {
+                Ok(life) => Ok(Some(Session {
+                    id,
+                    attach: done.revision,
+                    life,
+                    secret,
+                })),
+                Err(LeaseError::NotFound) => Ok(None),
+                Err(error) => Err(error.into()),
+            },
             Some(ProblemKind::LeaseNotFound) => Ok(None),
             Some(problem) => Err(Failure::Cut(format!("no session: {problem:?}"))),
         }

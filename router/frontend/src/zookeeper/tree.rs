@@ -77,7 +77,7 @@ impl Tree {
             ..ZnodeStep::default()
         };
         let asked = self.asked(vec![step]);
-        let (_, done) = write(&self.frontend, vec![asked], deadline).await?;
+        let (_, done) = write(&self.frontend.as_system(), vec![asked], deadline).await?;
         match done.first().map(ZnodesDone::refusal) {
             Some(ZnodeRefusal::None) => Ok(()),
             Some(ZnodeRefusal::Occupied) => {
