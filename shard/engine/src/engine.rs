@@ -173,4 +173,8 @@ pub struct Stats {
     pub delayed_write_bytes: u64,
     /// The error that stopped the engine, if one did.
     pub poisoned: Option<Error>,
+    /// Whether user writes are refused for lack of disk space.
+    pub low_space: bool,
+    /// Known corruption of the store: the file and the cause. It survives a restart.
+    pub corruption: Option<String>,
 }

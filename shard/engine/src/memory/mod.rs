@@ -345,6 +345,7 @@ impl Engine for MemoryEngine {
             sync_requests: inner.requests,
             syncs: inner.syncs,
             poisoned: inner.poison.clone(),
+            low_space: inner.space != SpaceState::Ok,
             ..Stats::default()
         }
     }

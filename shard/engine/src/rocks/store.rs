@@ -313,5 +313,6 @@ impl Store {
         stats.free_bytes = self.space.free_bytes();
         stats.reserve_bytes = self.space.reserve_bytes();
         stats.poisoned = self.poison.get().cloned();
+        stats.low_space = self.space() != SpaceState::Ok;
     }
 }
