@@ -31,15 +31,16 @@ pub enum Direction {
     Reverse,
 }
 
-/// Whether the file system has room for user writes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// Whether the file system has room for user writes. A greater state has less room.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SpaceState {
     /// Every write is accepted.
     #[default]
     Ok,
     /// Only essential batches are accepted. Refuse user writes before they enter a log, but for small deletes.
     Low,
-    /// The same, and deletes take more than is left: what they replace is kept until it is compacted.
+    /// The same, and deletes take more than is left: what they replace is kept until it is compacted. This is also
+    /// the state after a flush has failed for lack of space, until the engine accepts writes again.
     Full,
 }
 

@@ -31,9 +31,9 @@ pub enum Error {
         /// The operation that was refused.
         context: String,
     },
-    /// A sync failed earlier. Reads go on; no write or sync succeeds until the engine is opened
-    /// again, because nobody knows what of the un-synced data reached the disk.
-    #[error("storage stopped after a failed sync: {0}")]
+    /// A sync failed earlier, so it is unknown which unsynced data reached the disk; or writes did not resume after a
+    /// full disk. Reads continue, but no write or sync succeeds until the engine is opened again.
+    #[error("storage has failed and must be reopened: {0}")]
     Poisoned(Box<Error>),
     /// The engine is closed, or crashed in a simulation.
     #[error("storage is closed")]

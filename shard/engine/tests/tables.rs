@@ -172,3 +172,36 @@ fn the_length_of_the_manifest_is_noted_without_a_sync() {
         (0..3000).any(|_| is_noted() || ends.recv_timeout(Duration::from_millis(10)).is_ok());
     assert!(looked, "{:?}", read("MANIFEST-MARK"));
 }
+
+/// No client reads the corrupt block, so only the background verification can find it.
+#[test]
+fn a_corrupt_table_is_found_in_the_background_and_remembered() {
+    for space in Space::ALL {
+        let directory = tempfile::tempdir().expect("directory");
+        let open = || RocksEngine::open(directory.path(), Options::default()).expect("open");
+        let engine = open();
+        put(&engine, space, 0..100, 9000);
+        engine.compact().expect("compact");
+        assert_eq!(engine.stats().corruption, None);
+        drop(engine);
+        let table = tables(directory.path()).pop().expect("a table");
+        let mut bytes = fs::read(&table).expect("read");
+        let at = find(&bytes, &value(50, 9000)).expect("it isn't compressed");
+        bytes[at] ^= 1;
+        fs::write(&table, &bytes).expect("write");
+
+        let expected = format!("table {}: block checksum mismatch", table.display());
+        let engine = open();
+        let (_waits, ends) = std::sync::mpsc::channel::<()>();
+        let found = (0..6000).find_map(|_| {
+            let _ = ends.recv_timeout(Duration::from_millis(10));
+            engine.stats().corruption
+        });
+        assert_eq!(found.as_ref(), Some(&expected));
+        drop(engine);
+        let engine = open();
+        assert_eq!(engine.stats().corruption.as_ref(), Some(&expected));
+        let error = engine.get(space, &key(50)).expect_err("it is corrupt");
+        assert_eq!(error.to_string(), format!("storage is corrupt: {expected}"));
+    }
+}

@@ -2,7 +2,9 @@
 //!
 //! What it writes down may be late, so that nobody who syncs has to wait for it.
 
+use super::resume::WriteProbe;
 use super::store::Store;
+use super::verify::Verifier;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -23,9 +25,13 @@ impl Keeper {
             .spawn({
                 let closing = Arc::clone(&closing);
                 move || {
+                    let (mut probe, mut verifier) = (WriteProbe::default(), Verifier::new());
                     while !rest(&closing) {
                         store.refresh_space();
                         store.note_manifest();
+                        probe.step(&store);
+                        store.corruption.maintain();
+                        verifier = verifier.step(&store);
                     }
                 }
             })?;

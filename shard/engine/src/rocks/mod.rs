@@ -40,20 +40,26 @@
 //! that deletes, votes and compaction still have room; it lifts by itself, and deletes bring that about
 //! (see `reclaim`). If a flush or compaction
 //! hits a full disk, RocksDB refuses writes until it finds room again (it looks every few seconds), and
-//! so do we where it would make them wait.
+//! so do we where it would make them wait; `resume` detects the end of that state.
 //! If the write-ahead log itself does, the engine is poisoned, see above; what was synced is
 //! found at the next open.
+//!
+//! **Corrupt tables** are found by reads, compactions and a background scan (`verify`). The first finding is stored
+//! (`corruption`) and reported in [`Stats::corruption`].
 
+mod corruption;
 mod format;
 mod keeper;
 mod manifest;
 mod options;
 mod read;
 mod reclaim;
+mod resume;
 mod space;
 mod stall;
 mod store;
 mod syncer;
+mod verify;
 mod wal;
 
 pub use options::Options;

@@ -1,6 +1,5 @@
 //! Reading: gets, scans, and snapshots that own what they read from.
 
-use super::failure;
 use super::store::Store;
 use crate::error::Result;
 use crate::{Direction, Reader, Scan, Snapshot, Space};
@@ -12,13 +11,13 @@ use std::sync::Arc;
 impl Reader for Store {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>> {
         let family = self.family(space)?;
-        owned(self.db().get_pinned_cf_opt(family, key, &self.reads))
+        self.owned(self.db().get_pinned_cf_opt(family, key, &self.reads))
     }
 
     fn multi_get(&self, space: Space, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>> {
         let family = self.family(space)?;
         let values = self.db().batched_multi_get_cf(family, keys, false);
-        values.into_iter().map(owned).collect()
+        values.into_iter().map(|value| self.owned(value)).collect()
     }
 
     fn scan<'a>(
@@ -33,11 +32,19 @@ impl Reader for Store {
         // Logs are read through at a start, and for replicas that are far behind: nobody reads them again soon.
         options.fill_cache(space != Space::Log);
         let iterator = self.db().raw_iterator_cf_opt(family, options);
-        Ok(RocksScan::boxed(iterator, end, direction, None))
+        Ok(RocksScan::boxed(self, iterator, end, direction, None))
     }
 }
 
 impl Store {
+    fn owned(
+        &self,
+        value: Result<Option<DBPinnableSlice<'_>>, rocksdb::Error>,
+    ) -> Result<Option<Bytes>> {
+        let value = value.map_err(|error| self.failure(error))?;
+        Ok(value.map(|value| Bytes::copy_from_slice(&value)))
+    }
+
     /// See [`Engine::sizes`](crate::Engine::sizes). What was written lately isn't in a file yet, and doesn't count.
     pub(super) fn sizes(&self, space: Space, ranges: &[Range<Bytes>]) -> Vec<u64> {
         let Ok(family) = self.family(space) else {
@@ -84,7 +91,7 @@ impl Snapshot for RocksSnapshot {}
 impl Reader for RocksSnapshot {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>> {
         let family = self.store.family(space)?;
-        owned(self.snapshot.get_pinned_cf(family, key))
+        self.store.owned(self.snapshot.get_pinned_cf(family, key))
     }
 
     fn multi_get(&self, space: Space, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>> {
@@ -95,7 +102,10 @@ impl Reader for RocksSnapshot {
             .store
             .db()
             .batched_multi_get_cf_opt(family, keys, false, &options);
-        values.into_iter().map(owned).collect()
+        values
+            .into_iter()
+            .map(|value| self.store.owned(value))
+            .collect()
     }
 
     fn scan<'a>(
@@ -116,13 +126,14 @@ impl Reader for RocksSnapshot {
             left: SHORT_SCAN_BYTES,
             go_on: Box::new(go_on),
         };
-        Ok(RocksScan::boxed(iterator, end, direction, Some(long)))
+        Ok(RocksScan::boxed(
+            &self.store,
+            iterator,
+            end,
+            direction,
+            Some(long),
+        ))
     }
-}
-
-fn owned(value: Result<Option<DBPinnableSlice<'_>>, rocksdb::Error>) -> Result<Option<Bytes>> {
-    let value = value.map_err(failure)?;
-    Ok(value.map(|value| Bytes::copy_from_slice(&value)))
 }
 
 fn bounds(start: &[u8], end: &[u8]) -> ReadOptions {
@@ -149,6 +160,7 @@ struct Long<'a> {
 
 /// A scan over a raw iterator, which has the bounds already.
 struct RocksScan<'a> {
+    store: &'a Store,
     iterator: DBRawIterator<'a>,
     copies: Copies,
     long: Option<Long<'a>>,
@@ -196,6 +208,7 @@ enum Position {
 
 impl<'a> RocksScan<'a> {
     fn boxed(
+        store: &'a Store,
         iterator: DBRawIterator<'a>,
         end: &[u8],
         direction: Direction,
@@ -207,6 +220,7 @@ impl<'a> RocksScan<'a> {
             None => Copies::Apart,
         };
         Box::new(Self {
+            store,
             iterator,
             copies,
             long,
@@ -251,7 +265,8 @@ impl Scan for RocksScan<'_> {
         self.position = Position::Returned;
         let Some((key, value)) = self.iterator.item() else {
             // Invalid is the end or an error; the status tells which.
-            self.iterator.status().map_err(failure)?;
+            let status = self.iterator.status();
+            status.map_err(|error| self.store.failure(error))?;
             return Ok(None);
         };
         let (key, value) = self.copies.take(key, value);

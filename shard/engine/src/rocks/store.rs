@@ -1,5 +1,6 @@
 //! The open database: writing, syncing, and what happens after a failure.
 
+use super::corruption::CorruptionRecord;
 use super::options::Options;
 use super::space::{SpaceGuard, file_system};
 use super::{failure, format, manifest, stall, wal};
@@ -12,7 +13,7 @@ use rocksdb::{
 };
 use std::ffi::CStr;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -37,7 +38,7 @@ pub(super) struct Store {
     directory: PathBuf,
     /// As the file says, if it has been written since the open.
     manifest: Mutex<Option<manifest::Length>>,
-    /// Set by the first sync that failed, never cleared: see [`Error::Poisoned`].
+    /// Set once and never cleared: see [`Error::Poisoned`].
     poison: OnceLock<Error>,
     space: SpaceGuard,
     /// Compactions may be forced, see `reclaim`.
@@ -46,6 +47,11 @@ pub(super) struct Store {
     memtables_bytes: u64,
     /// Failed flushes and compactions that writes have gone on after.
     errors_past: AtomicU64,
+    /// Whether RocksDB rejects all writes after a failure for lack of space; see `resume`.
+    blocked: AtomicBool,
+    /// The free space that RocksDB waits for before it resumes: the size of the largest memtable.
+    resume_bytes: u64,
+    pub(super) corruption: CorruptionRecord,
 }
 
 impl Store {
@@ -77,6 +83,9 @@ impl Store {
             is_small: options.compaction_bytes_max.is_some(),
             memtables_bytes: MEMTABLES_MAX * options.write_buffer_bytes as u64,
             errors_past: AtomicU64::new(0),
+            blocked: AtomicBool::new(false),
+            resume_bytes: 2 * options.write_buffer_bytes as u64,
+            corruption: CorruptionRecord::open(path, &directory)?,
             path: path.to_owned(),
             directory,
             manifest: Mutex::default(),
@@ -129,11 +138,51 @@ impl Store {
         // Not synced: that would hold RocksDB's write queue, and every other group's applies with it, for an fsync.
         let mut options = WriteOptions::default();
         options.disable_wal(!batch.is_logged());
-        if self.space.free_bytes() < self.memtables_bytes {
+        let written = if self.space.free_bytes() < self.memtables_bytes {
             stall::aside(|| self.write_or_refuse(batch, options))
         } else {
             stall::write(&self.db, options, || self.encode(batch))
+        };
+        written.map_err(|error| self.write_failed(error))
+    }
+
+    /// Converts an error of RocksDB, and records it if it is corruption.
+    pub(super) fn failure(&self, error: rocksdb::Error) -> Error {
+        self.corruption.observe(failure(error))
+    }
+
+    fn write_failed(&self, error: Error) -> Error {
+        if error.is_no_space() && !self.blocked.swap(true, Relaxed) {
+            tracing::warn!(%error, "storage rejects all writes until disk space is freed");
         }
+        self.corruption.observe(error)
+    }
+
+    /// Tests whether RocksDB accepts writes. The test writes nothing.
+    pub(super) fn probe(&self) -> Result<()> {
+        let mut options = WriteOptions::default();
+        options.disable_wal(true);
+        options.set_no_slowdown(true);
+        let probed = self.db.write_opt(rocksdb::WriteBatch::default(), &options);
+        probed.map_err(|error| self.write_failed(failure(error)))?;
+        self.errors_past.store(self.background_errors(), Relaxed);
+        if self.blocked.swap(false, Relaxed) {
+            tracing::info!("storage accepts writes again");
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_blocked(&self) -> bool {
+        self.blocked.load(Relaxed)
+    }
+
+    pub(super) fn has_room_to_resume(&self) -> bool {
+        !self.space.is_low() && self.space.free_bytes() >= self.resume_bytes
+    }
+
+    /// Fails all later writes and syncs. Returns their error, which names the first cause.
+    pub(super) fn poison(&self, cause: Error) -> Error {
+        self.poison.get_or_init(|| Error::poisoned(cause)).clone()
     }
 
     /// For a disk on which the next flush may fail for want of space. RocksDB then holds writes back until
@@ -168,7 +217,7 @@ impl Store {
         }
     }
 
-    fn background_errors(&self) -> u64 {
+    pub(super) fn background_errors(&self) -> u64 {
         let number = self.db.property_int_value(properties::BACKGROUND_ERRORS);
         number.ok().flatten().unwrap_or(0)
     }
@@ -205,12 +254,8 @@ impl Store {
         if let Some(error) = self.poison.get() {
             return Err(error.clone());
         }
-        self.db.flush_wal(true).map_err(|error| {
-            let error = Error::poisoned(failure(error));
-            // Only the sync thread syncs, so the cell is empty.
-            let _ = self.poison.set(error.clone());
-            error
-        })
+        let synced = self.db.flush_wal(true);
+        synced.map_err(|error| self.poison(failure(error)))
     }
 
     /// Write a space's memtables to tables, and wait until they are durable.
@@ -218,7 +263,10 @@ impl Store {
         // What the write-ahead log has lost since must not be in a table.
         match self.poison.get() {
             Some(error) => Err(error.clone()),
-            None => self.db.flush_cf(self.family(space)?).map_err(failure),
+            None => {
+                let flushed = self.db.flush_cf(self.family(space)?);
+                flushed.map_err(|error| self.write_failed(failure(error)))
+            }
         }
     }
 
@@ -229,7 +277,7 @@ impl Store {
         let value = self
             .db
             .get_pinned_cf_opt(self.family(space)?, key, &options);
-        let value = value.map_err(failure)?;
+        let value = value.map_err(|error| self.failure(error))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
@@ -242,13 +290,16 @@ impl Store {
         }
     }
 
-    /// Whether a sync has failed.
+    /// Whether the engine must be reopened.
     pub(super) fn is_poisoned(&self) -> bool {
         self.poison.get().is_some()
     }
 
     pub(super) fn space(&self) -> SpaceState {
-        self.space.state()
+        match self.is_blocked() {
+            true => SpaceState::Full,
+            false => self.space.state(),
+        }
     }
 
     pub(super) fn is_low(&self) -> bool {
@@ -314,5 +365,6 @@ impl Store {
         stats.reserve_bytes = self.space.reserve_bytes();
         stats.poisoned = self.poison.get().cloned();
         stats.low_space = self.space() != SpaceState::Ok;
+        stats.corruption = self.corruption.known();
     }
 }

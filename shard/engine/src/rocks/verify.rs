@@ -1,0 +1,101 @@
+//! Background verification of tables.
+//!
+//! RocksDB verifies a block's checksum when it reads the block, so corruption in cold data stays hidden until the data is
+//! needed, possibly after the other replicas are lost. The verifier reads every key of both spaces at a limited rate. Each
+//! step uses a new iterator, so a pass pins no files, and it bypasses the block cache.
+
+use super::store::Store;
+use crate::Space;
+use crate::error::Result;
+use rocksdb::ReadOptions;
+
+/// Bytes that one step reads. The keeper runs one step a second.
+const STEP_BYTES: usize = 4 << 20;
+/// Added for each key, so that many small keys cost no more CPU than a few large ones.
+const KEY_OVERHEAD_BYTES: usize = 64;
+/// Steps between the end of a pass and the start of the next one.
+const PAUSE_STEPS: u32 = 3600;
+
+/// The position of the verification.
+pub(super) enum Verifier {
+    /// The next step starts at this key.
+    Reading(Space, Vec<u8>),
+    /// The next pass starts after this many steps.
+    Paused(u32),
+}
+
+impl Verifier {
+    /// The start of a pass.
+    pub(super) fn new() -> Self {
+        Verifier::Reading(Space::State, Vec::new())
+    }
+
+    /// Verifies the next part of the store. The store itself records corruption.
+    pub(super) fn step(self, store: &Store) -> Self {
+        // The store keeps one finding. A new pass starts when that table is gone.
+        if store.corruption.known().is_some() {
+            return Verifier::new();
+        }
+        match self {
+            Verifier::Paused(0) => Verifier::new(),
+            Verifier::Paused(steps) => Verifier::Paused(steps - 1),
+            Verifier::Reading(space, from) => match (read(store, space, &from), space) {
+                (Ok(Some(next)), _) => Verifier::Reading(space, next),
+                (Ok(None), Space::State) => Verifier::Reading(Space::Log, Vec::new()),
+                (Ok(None), Space::Log) => Verifier::Paused(PAUSE_STEPS),
+                (Err(error), _) if error.is_corruption() => Verifier::new(),
+                (Err(error), _) => {
+                    tracing::warn!(%error, "table verification failed; the next pass starts in an hour");
+                    Verifier::Paused(PAUSE_STEPS)
+                }
+            },
+        }
+    }
+}
+
+/// Reads one step's bytes, starting at `from`. Returns the next key, or `None` at the end of the space.
+fn read(store: &Store, space: Space, from: &[u8]) -> Result<Option<Vec<u8>>> {
+    let mut options = ReadOptions::default();
+    options.fill_cache(false);
+    let family = store.family(space)?;
+    let mut iterator = store.db().raw_iterator_cf_opt(family, options);
+    iterator.seek(from);
+    let mut bytes = 0;
+    while let Some((key, value)) = iterator.item() {
+        if bytes >= STEP_BYTES {
+            return Ok(Some(key.to_vec()));
+        }
+        bytes += key.len() + value.len() + KEY_OVERHEAD_BYTES;
+        iterator.next();
+    }
+    iterator.status().map_err(|error| store.failure(error))?;
+    Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::WriteBatch;
+    use crate::rocks::Options;
+
+    #[test]
+    fn a_pass_reads_a_limited_amount_in_each_step_and_then_pauses() {
+        let directory = tempfile::tempdir().expect("directory");
+        let store = Store::open(directory.path(), &Options::default()).expect("open");
+        for key in 0..10_u8 {
+            let mut batch = WriteBatch::new();
+            batch.put(Space::State, vec![key], vec![key; STEP_BYTES / 4]);
+            store.write(&batch).expect("write");
+        }
+        let mut verifier = Verifier::new();
+        let mut positions = Vec::new();
+        while let Verifier::Reading(space, from) = &verifier {
+            positions.push((*space, from.clone()));
+            verifier = verifier.step(&store);
+        }
+        let state = [vec![], vec![4], vec![8]].map(|from| (Space::State, from));
+        assert_eq!(positions, [&state[..], &[(Space::Log, vec![])]].concat());
+        let next = (0..=PAUSE_STEPS).fold(verifier, |verifier, _| verifier.step(&store));
+        assert!(matches!(next, Verifier::Reading(Space::State, _)));
+    }
+}
