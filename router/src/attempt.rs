@@ -384,7 +384,7 @@ pub(crate) fn learn(sent: &Sent, error: &AttemptError) -> Option<NodeId> {
         AttemptError::Failure(
             Failure::Moved { .. }
             | Failure::Busy(_)
-            | Failure::NoSpace
+            | Failure::NoSpace(_)
             | Failure::Expired
             | Failure::FutureRevision
             | Failure::Compacted { .. }

@@ -86,9 +86,9 @@ pub enum Reason {
     /// know.
     #[error("{0}")]
     Limited(String),
-    /// A disk is full.
-    #[error("no space left on a node's disk")]
-    NoSpace,
+    /// No quorum of a group has disk space for the write.
+    #[error("{0}")]
+    NoSpace(caucus_api::FullNodes),
     /// Older than what the group remembers.
     #[error("the request is older than what the group remembers")]
     Expired,

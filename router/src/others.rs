@@ -52,7 +52,7 @@ fn failure(error: Error) -> Failure {
         // Nobody who asks here is denied anything, or has a limit.
         Reason::Denied(denial) => Failure::Invalid(denial.to_string()),
         Reason::Limited(why) => Failure::Invalid(why),
-        Reason::NoSpace => Failure::NoSpace,
+        Reason::NoSpace(nodes) => Failure::NoSpace(nodes),
         Reason::Expired => Failure::Expired,
         Reason::FutureRevision => Failure::FutureRevision,
         Reason::Compacted { revision } => Failure::Compacted { revision },

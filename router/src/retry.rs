@@ -188,7 +188,7 @@ impl AttemptError {
                 Failure::NoReplica => "no_replica",
                 Failure::Internal(_) => "internal",
                 Failure::Rules => "rules",
-                Failure::NoSpace
+                Failure::NoSpace(_)
                 | Failure::Expired
                 | Failure::FutureRevision
                 | Failure::Compacted { .. }
@@ -218,7 +218,7 @@ fn may_have_been_applied(error: &AttemptError) -> bool {
 fn final_reason(error: &AttemptError) -> Option<Reason> {
     match error {
         AttemptError::Failure(failure) => match failure {
-            Failure::NoSpace => Some(Reason::NoSpace),
+            Failure::NoSpace(nodes) => Some(Reason::NoSpace(nodes.clone())),
             Failure::Expired => Some(Reason::Expired),
             Failure::FutureRevision => Some(Reason::FutureRevision),
             Failure::Compacted { revision } => Some(Reason::Compacted {

@@ -57,7 +57,10 @@ async fn the_first_error_decides_so() {
 #[tokio::test]
 async fn final_failures_end_at_once_with_a_known_outcome() {
     for (failure, reason) in [
-        (Failure::NoSpace, Reason::NoSpace),
+        (
+            Failure::NoSpace(Default::default()),
+            Reason::NoSpace(Default::default()),
+        ),
         (Failure::Expired, Reason::Expired),
         (Failure::FutureRevision, Reason::FutureRevision),
         (
@@ -95,7 +98,7 @@ fn outcome(is_write: bool, errors: &[AttemptError]) -> (Reason, Outcome) {
 
 #[tokio::test]
 async fn an_attempt_that_may_have_been_received_makes_the_outcome_unknown() {
-    let no_space = AttemptError::Failure(Failure::NoSpace);
+    let no_space = AttemptError::Failure(Failure::NoSpace(Default::default()));
     for (errors, expected) in [
         (vec![no_space.clone()], Outcome::NotApplied),
         (vec![broken(), no_space.clone()], Outcome::Unknown),

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use caucus_tests::load::{Ledger, Load};
+use caucus_tests::process::run_at;
 use caucus_tests::wait::{Stopwatch, wait_for, wait_until};
 use caucus_tests::{Cluster, Options, kv};
 use serde_json::json;
@@ -131,7 +132,8 @@ fn serves(cluster: &mut Cluster, node: u32) -> bool {
             );
             return Some(false);
         }
-        let answer = client.request("GET", "/readyz", &[], b"").ok()?;
+        // A node with a stopped replica routes requests, but is not ready.
+        let answer = client.request("GET", "/v1/cluster", &[], b"").ok()?;
         (answer.status == 200).then_some(true)
     })
 }
@@ -207,4 +209,99 @@ fn a_node_with_damaged_files_serves_nothing_wrong() {
         refused >= 7,
         "manifests and files that are read at once: {refused}"
     );
+}
+
+/// Corrupts the block of a table of the state that holds `value`. Returns the table's name.
+fn corrupt_value(node: &Path, value: &str) -> String {
+    let find =
+        |bytes: &[u8], wanted: &[u8]| bytes.windows(wanted.len()).position(|at| at == wanted);
+    for entry in fs::read_dir(node.join("store/db")).expect("it is there") {
+        let path = entry.expect("an entry").path();
+        let mut bytes = fs::read(&path).expect("it is there");
+        // Only tables of the state have a filter.
+        let is_state = path.extension().is_some_and(|end| end == "sst")
+            && find(&bytes, b"fullfilter.").is_some();
+        if let Some(at) = find(&bytes, &value.as_bytes()[..64]).filter(|_| is_state) {
+            bytes[at..at + 16].fill(0);
+            fs::write(&path, bytes).expect("it is ours");
+            return path.file_name().expect("a name").display().to_string();
+        }
+    }
+    panic!("no table holds the value");
+}
+
+/// 16 KiB that do not compress, so that each value is in a block of its own, as it was written.
+fn incompressible(number: u64) -> String {
+    let mut state = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+    let word = |_| {
+        state ^= state << 13;
+        state ^= state >> 7;
+        state ^= state << 17;
+        format!("{state:016x}")
+    };
+    (0..1024).map(word).collect()
+}
+
+#[test]
+fn a_corrupt_table_is_reported_until_its_node_is_replaced() {
+    let mut cluster = Cluster::start(Options::nodes(3).set("cluster.groups=1"));
+    let mut client = cluster.client(1);
+    let endpoint = format!("http://{}", cluster.address(1));
+    let lead_on_victim = || {
+        wait_until("the victim to lead", LIMIT, || {
+            run_at(&endpoint, &format!("group transfer-leader 1 --to {VICTIM}")).code == Some(0)
+        });
+    };
+    let key = |number: u64| format!("/cold/{number:02}");
+    lead_on_victim();
+    for number in 0..20 {
+        kv::put(&mut client, &key(number), &json!(incompressible(number)));
+    }
+    cluster
+        .client(VICTIM)
+        .post("/v3/maintenance/defragment", &json!({}))
+        .done();
+    cluster.kill(VICTIM);
+    let table = corrupt_value(&cluster.node_dir(VICTIM), &incompressible(10));
+    let cause = format!("{table}: block checksum mismatch");
+
+    // No request reads the block, and a restart does not hide the finding.
+    assert!(serves(&mut cluster, VICTIM));
+    wait_until("the verification to find it", LIMIT, || {
+        cluster.said(VICTIM).contains(&cause)
+    });
+    let record = cluster.node_dir(VICTIM).join("store/CORRUPTION");
+    wait_until("the record", LIMIT, || record.exists());
+    cluster.kill(VICTIM);
+    assert!(serves(&mut cluster, VICTIM));
+    assert!(cluster.said(VICTIM).contains(&cause));
+
+    // The replica that reads the block stops with that cause, and another one serves the read.
+    lead_on_victim();
+    wait_until("the replica to stop", LIMIT, || {
+        client.get(&kv::path(&key(10)));
+        let shown = client.get(&format!("/v1/nodes/{VICTIM}")).text();
+        shown.contains("storage is corrupt") && shown.contains(&cause)
+    });
+
+    let joined = cluster.join();
+    wait_until("the format level", LIMIT, || {
+        run_at(&endpoint, "cluster upgrade").code == Some(0)
+    });
+    run_at(
+        &endpoint,
+        &format!("node replace {VICTIM} --with {joined} --wait"),
+    )
+    .succeeds();
+    // A stopped replica gets several heartbeats a second, and none of them is an error in the log.
+    let log = cluster.said(VICTIM);
+    assert!(log.matches("openraft").count() <= 4, "{log}");
+    cluster.kill(VICTIM);
+    wait_until("the new node to lead", LIMIT, || {
+        run_at(&endpoint, &format!("group transfer-leader 1 --to {joined}")).code == Some(0)
+    });
+    for number in 0..20 {
+        let found = kv::get(&mut client, &key(number)).expect("it was acknowledged");
+        assert_eq!(found["value"], incompressible(number));
+    }
 }

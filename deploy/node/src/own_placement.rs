@@ -77,19 +77,45 @@ impl PlacementLife {
         if let Some(own) = &*self.own.now() {
             self.drive(own, &end);
         }
+        let mut logged = None;
         loop {
             let map = maps.borrow_and_update().clone();
             let is_settled = match map {
-                Some(map) => self.let_go(&map, &end).await && self.take_up(&map, &mut end).await,
+                Some(map) => {
+                    self.release_restartable(&end).await;
+                    self.let_go(&map, &end).await && self.take_up(&map, &mut end, &mut logged).await
+                }
                 None => true,
             };
             let patience = match is_settled {
                 true => Duration::MAX,
                 false => RETRY_AFTER,
             };
-            if let Ok(Err(_)) = timeout(patience, maps.changed()).await {
+            let changed = async {
+                tokio::select! {
+                    biased;
+                    changed = maps.changed() => changed,
+                    () = self.host.restart_due() => Ok(()),
+                }
+            };
+            if let Ok(Err(_)) = timeout(patience, changed).await {
                 return;
             }
+        }
+    }
+
+    /// Releases the replica if a full disk has stopped it, so that `take_up` starts it again.
+    async fn release_restartable(&self, end: &CancellationToken) {
+        let Some(own) = self.own.now().clone() else {
+            return;
+        };
+        let replica = own.group().replica();
+        if self.host.restartable().contains(&(GROUP, replica))
+            && self.host.release(GROUP, replica).await
+        {
+            self.own.set(None);
+            end.cancel();
+            own.end().await;
         }
     }
 
@@ -140,7 +166,13 @@ impl PlacementLife {
     }
 
     /// Starts the replica that the map has here. `false`: it could not be.
-    async fn take_up(&self, map: &ClusterMap, end: &mut CancellationToken) -> bool {
+    /// `logged` is the last error, so that retries do not repeat it in the log.
+    async fn take_up(
+        &self,
+        map: &ClusterMap,
+        end: &mut CancellationToken,
+        logged: &mut Option<String>,
+    ) -> bool {
         let Some(replica) = map.placement().replica_on(self.node).map(|here| here.id) else {
             return true;
         };
@@ -167,10 +199,13 @@ impl PlacementLife {
                 tracing::info!(%replica, "a replica of the placement group is here now");
                 self.drive(&own, end);
                 self.own.set(Some(own));
+                *logged = None;
                 true
             }
             Err(error) => {
-                tracing::error!(%replica, %error, "the replica of the placement group does not start");
+                if logged.replace(error.to_string()) != Some(error.to_string()) {
+                    tracing::error!(%replica, %error, "the replica of the placement group does not start");
+                }
                 false
             }
         }

@@ -1,5 +1,6 @@
 //! Reasons of a group not to do as it was asked: errors as data.
 
+use crate::FullNodes;
 use crate::shard::{Error, error::Code};
 
 /// A request's failure.
@@ -20,9 +21,9 @@ pub enum Failure {
     /// A queue is full.
     #[error("too many requests are waiting: {0}")]
     Busy(String),
-    /// The disk is full.
-    #[error("no space left on the node's disk")]
-    NoSpace,
+    /// No quorum of the group has disk space for the write.
+    #[error("{0}")]
+    NoSpace(FullNodes),
     /// The group, or the placement group, has no leader with a majority. `unknown`: the write may
     /// have been applied.
     #[error("no majority answered in time: {reason}")]
@@ -79,7 +80,7 @@ impl Failure {
             Failure::NotLeader { .. }
             | Failure::Moved { .. }
             | Failure::Busy(_)
-            | Failure::NoSpace
+            | Failure::NoSpace(_)
             | Failure::Expired
             | Failure::FutureRevision
             | Failure::Invalid(_)
@@ -98,7 +99,7 @@ impl From<Failure> for Error {
             Failure::NotLeader { leader } => (Code::NotLeader, leader.unwrap_or(0), 0),
             Failure::Moved { epoch } => (Code::Moved, 0, *epoch),
             Failure::Busy(_) => (Code::Busy, 0, 0),
-            Failure::NoSpace => (Code::NoSpace, 0, 0),
+            Failure::NoSpace(_) => (Code::NoSpace, 0, 0),
             Failure::Unavailable { .. } => (Code::Unavailable, 0, 0),
             Failure::Expired => (Code::Expired, 0, 0),
             Failure::FutureRevision => (Code::FutureRevision, 0, 0),
@@ -118,6 +119,7 @@ impl From<Failure> for Error {
         let message = match &failure {
             Failure::Invalid(text) | Failure::Internal(text) | Failure::Busy(text) => text.clone(),
             Failure::Unavailable { reason, .. } => reason.clone(),
+            Failure::NoSpace(nodes) => nodes.to_list(),
             _ => String::new(),
         };
         Error {
@@ -140,7 +142,7 @@ impl From<Error> for Failure {
             },
             Code::Moved => Failure::Moved { epoch: error.epoch },
             Code::Busy => Failure::Busy(error.message),
-            Code::NoSpace => Failure::NoSpace,
+            Code::NoSpace => Failure::NoSpace(FullNodes::from_list(&error.message)),
             Code::Unavailable => Failure::Unavailable {
                 reason: error.message,
                 unknown,
@@ -172,7 +174,8 @@ mod tests {
             Failure::NotLeader { leader: None },
             Failure::Moved { epoch: 9 },
             Failure::Busy("the group's queue of reads".to_owned()),
-            Failure::NoSpace,
+            Failure::NoSpace(FullNodes::default()),
+            Failure::NoSpace(FullNodes(vec![2, 13])),
             Failure::NameTaken,
             Failure::Unavailable {
                 reason: "the oracle".to_owned(),

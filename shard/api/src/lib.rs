@@ -33,6 +33,7 @@ pub mod placement {
 pub mod arrange;
 pub mod backup;
 mod failure;
+mod full_nodes;
 mod groups;
 pub mod interests;
 pub mod limits;
@@ -41,6 +42,7 @@ pub mod txn;
 pub mod znode;
 
 pub use failure::Failure;
+pub use full_nodes::FullNodes;
 pub use groups::{Groups, ReplyTo};
 
 /// A question to the placement group, and its answer.

@@ -17,11 +17,14 @@
 //! - **An election that brings no leader is repeated** after the shortest election timeout, the next one after twice as
 //!   long, and so on: at some time it is long enough for the disks there are.
 //!
+//! A replica whose node is short of disk space skips the first turns, so that a replica with room wins if one can.
+//!
 //! Who has the turn asks all others whether they would vote for it (a pre-vote), which changes nothing if they wouldn't:
 //! they hear the leader, or have more of the log.
 
 use std::time::Duration;
 
+use caucus_engine::SpaceState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 use tokio::time::Instant;
@@ -34,6 +37,8 @@ use crate::{Group, wire};
 pub(crate) const PATIENCE: Duration = Duration::from_secs(4);
 /// The pause after a failed election becomes longer so many times.
 const DOUBLINGS_MAX: u64 = 3;
+/// Turns that a replica skips while its node is short of disk space. Each other voter has a turn in that time, in a group of up to five.
+const LOW_SPACE_TURNS: u32 = 6;
 /// No replica has this id.
 const NOBODY: u64 = u64::MAX;
 
@@ -99,11 +104,23 @@ impl Turns {
         if vote.term > 0 && !group.log.supports_leader(vote.term, vote.replica) {
             return false;
         }
+        let voters = metrics.membership_config.voter_ids().count();
+        if over < self.delay(group.log.space(), voters) {
+            return false;
+        }
         let voters = metrics.membership_config.voter_ids();
         // Who led before this replica was started may be there again.
         let is_gone = |voter: &u64| *voter == vote.replica && vote.committed && heard.is_some();
         let voters = voters.filter(|voter| !is_gone(voter)).collect();
         self.has_turn(over, voters, group.replica(), group.id())
+    }
+
+    /// The head start of the other voters over a replica with this disk space.
+    fn delay(&self, space: SpaceState, voters: usize) -> Duration {
+        match space != SpaceState::Ok && voters > 1 {
+            true => self.turn * LOW_SPACE_TURNS,
+            false => Duration::ZERO,
+        }
     }
 
     /// The pause after an election with so many others before it that brought no leader either.
@@ -155,6 +172,13 @@ mod tests {
             assert_eq!(whose(ms, 4), [first], "{ms}");
             assert_eq!(whose(ms, 5), [second], "{ms}, another group");
         }
+    }
+
+    #[test]
+    fn a_replica_short_of_space_campaigns_after_the_others() {
+        assert_eq!(TURNS.delay(SpaceState::Ok, 3), Duration::ZERO);
+        assert!(TURNS.delay(SpaceState::Low, 5) > 5 * TURNS.turn);
+        assert_eq!(TURNS.delay(SpaceState::Full, 1), Duration::ZERO);
     }
 
     #[test]

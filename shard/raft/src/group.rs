@@ -9,7 +9,7 @@ use caucus_engine::SpaceState;
 use futures::future::BoxFuture;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
-use openraft::errors::{ClientWriteError, ForwardReason, InitializeError, RaftError};
+use openraft::errors::{ClientWriteError, Fatal, ForwardReason, InitializeError, RaftError};
 use openraft::impls::ProgressResponder;
 use tokio::sync::watch;
 
@@ -18,6 +18,7 @@ use crate::log::Log;
 use crate::metrics;
 use crate::net::LeaderChecks;
 use crate::pulse::Heard;
+use crate::space::SpaceReports;
 use crate::state::{Damage, StateView, applied, write_in_time};
 use crate::transfer::Door;
 use crate::types::{Member, Payload, Raft, Reply, committed};
@@ -46,7 +47,7 @@ pub struct Progress {
     pub committed: u64,
     /// The last index whose changes readers see.
     pub applied: u64,
-    /// The reason that the replica stopped, if it did.
+    /// The cause, in words for an operator, if the replica has stopped.
     pub stopped: Option<String>,
 }
 
@@ -60,6 +61,7 @@ pub struct Group {
     pub(crate) log: Arc<Log>,
     pub(crate) heard: Arc<Heard>,
     pub(crate) door: Arc<Door>,
+    pub(crate) space_reports: Arc<SpaceReports>,
     confirmer: Arc<Confirmer>,
     leadership: watch::Receiver<Leadership>,
     meters: Arc<metrics::Group>,
@@ -74,11 +76,12 @@ impl Group {
         (view, damage): (StateView, Damage),
         log: Arc<Log>,
         leader_checks: Arc<LeaderChecks>,
+        space_reports: Arc<SpaceReports>,
     ) -> Group {
         let meters = Arc::new(metrics::Group::new());
         let leaders = Arc::default();
         let changes = (meters.clone(), Arc::clone(&leaders));
-        let leadership = follow_leadership((id, replica), raft.clone(), damage, changes);
+        let leadership = follow_leadership(log.clone(), raft.clone(), damage, changes);
         tokio::spawn(write_in_time(raft.clone(), view.clone()));
         Group {
             id,
@@ -100,6 +103,7 @@ impl Group {
             log,
             heard: Arc::new(Heard::never()),
             door: Arc::new(Door::open()),
+            space_reports,
             leadership,
             meters,
             leaders,
@@ -108,6 +112,10 @@ impl Group {
 
     pub(crate) fn raft(&self) -> &Raft {
         &self.raft
+    }
+
+    pub(crate) fn stopped(&self, fatal: &Fatal<crate::types::TypeConfig>) -> ProposeError {
+        ProposeError::Stopped(self.log.stop.reason(fatal))
     }
 
     /// The group's id.
@@ -147,7 +155,10 @@ impl Group {
             .collect();
         match self.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            Err(error) => Err(ProposeError::Stopped(error.to_string())),
+            Err(RaftError::APIError(InitializeError::NotInMembers(_))) => Err(
+                ProposeError::Stopped("it is not among the group's first members".to_owned()),
+            ),
+            Err(RaftError::Fatal(fatal)) => Err(self.stopped(&fatal)),
         }
     }
 
@@ -166,7 +177,7 @@ impl Group {
             .with_leader(committed(term))
             .responder(responder)
             .await
-            .map_err(|fatal| ProposeError::Stopped(fatal.to_string()))?;
+            .map_err(|fatal| self.stopped(&fatal))?;
         let meters = self.meters.clone();
         Ok(async move {
             // Dropped unanswered: the core ended with the proposal under way.
@@ -234,7 +245,7 @@ impl Group {
             committed: metrics.local_committed.map_or(0, |id| id.index),
             // Not openraft's word: what it takes for applied may not be in the engine yet.
             applied: self.log.applied(),
-            stopped: fatal.map(ToString::to_string),
+            stopped: fatal.map(|fatal| self.log.stop.reason(fatal)),
         }
     }
 
@@ -242,14 +253,15 @@ impl Group {
     /// [`Group::transfer_lead`] takes care.
     pub async fn hand_over(&self, to: u64) -> Result<(), ProposeError> {
         let begun = self.raft.trigger().transfer_leader(to).await;
-        begun.map_err(|fatal| ProposeError::Stopped(fatal.to_string()))
+        begun.map_err(|fatal| self.stopped(&fatal))
     }
 
     /// Cuts the log if it is longer than `log_bytes_max`, leaving about `log_bytes_kept`; more while another replica
     /// gets the state and will need what follows, up to [`NEEDED_FACTOR`] times the limit and while there is space.
     pub(crate) async fn trim_log(&self, log_bytes_max: u64, log_bytes_kept: u64) {
         let (bytes, cut) = self.log.purgeable(log_bytes_kept);
-        let Some(cut) = cut.filter(|_| bytes > log_bytes_max) else {
+        let Some(cut) = cut.filter(|_| bytes > log_bytes_max && !self.log.stop.has_stopped())
+        else {
             return;
         };
         let is_low = self.view.engine().space() != SpaceState::Ok;
@@ -318,19 +330,22 @@ fn failure(
             }
         }
         ClientWriteError::LogEntryDiscarded(_) => ProposeError::Unknown,
-        ClientWriteError::ChangeMembershipError(error) => ProposeError::Stopped(error.to_string()),
-        ClientWriteError::PreconditionFailed(error) => ProposeError::Stopped(error.to_string()),
+        // Only a membership change gets these.
+        ClientWriteError::ChangeMembershipError(_) | ClientWriteError::PreconditionFailed(_) => {
+            ProposeError::Stopped("it rejected a command as a membership change".to_owned())
+        }
     }
 }
 
 /// Translates openraft's metrics into a [`Leadership`]; ends with the replica, and ends it when its state is found
 /// damaged.
 fn follow_leadership(
-    (group, replica): (u32, u64),
+    log: Arc<Log>,
     raft: Raft,
     damage: Damage,
     (meters, leaders): (Arc<metrics::Group>, Arc<AtomicU64>),
 ) -> watch::Receiver<Leadership> {
+    let (group, replica) = (log.place.group, log.place.replica);
     let mut server = raft.server_metrics();
     let (sender, receiver) = watch::channel(Leadership::default());
     tokio::spawn(async move {
@@ -357,13 +372,16 @@ fn follow_leadership(
                     break;
                 },
                 error = damage.found() => {
-                    tracing::error!(group, replica, %error, "a replica stops: its state is damaged");
+                    log.stop.note_storage(&error);
                     if let Err(error) = raft.shutdown().await {
                         tracing::warn!(group, replica, %error, "a replica did not stop cleanly");
                     }
                     break;
                 }
             }
+        }
+        if let Some(reason) = log.stop.finish() {
+            tracing::error!(group, replica, reason, "a replica has stopped");
         }
         // A replica that has stopped leads no more, whatever it said last.
         sender.send_modify(|last| {

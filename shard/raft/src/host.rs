@@ -1,5 +1,7 @@
 //! The replicas of a node: what they share, and their life.
 
+mod recovery;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,12 +17,14 @@ use openraft::{Config, SnapshotPolicy};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use self::recovery::Recovery;
 use crate::campaign::PATIENCE;
 use crate::doubt::Doubts;
 use crate::log::{Log, LogHandle, LogPlace, MILESTONE_BYTES_MAX, Mark, Marks, OpenError, Writer};
 use crate::net::{
     Acked, DialerFactory, Directory, Inbox, LeaderChecks, ReplicaReceiver, nothing_committed,
 };
+use crate::space::SpaceReports;
 use crate::state::{Adapter, Damage, Places, StateMachine, StateView, applied, write_now};
 use crate::types::Raft;
 use crate::{Group, HostError, Options, metrics, pulse};
@@ -57,6 +61,7 @@ pub struct Host {
     inbox: Arc<Inbox>,
     groups: Mutex<BTreeMap<(u32, u64), Group>>,
     is_leaving: AtomicBool,
+    recovery: Recovery,
     shutdown: CancellationToken,
 }
 
@@ -88,6 +93,7 @@ impl Host {
             writer,
             groups: Mutex::new(BTreeMap::new()),
             is_leaving: AtomicBool::new(false),
+            recovery: Recovery::default(),
             shutdown: CancellationToken::new(),
         });
         tokio::spawn(host.clone().run_maintenance());
@@ -168,6 +174,7 @@ impl Host {
         let adapter = Adapter::open(machine, view.clone(), log.clone(), self.places.clone())?;
         log.check_reaches(adapter.applied())
             .map_err(|error| self.refusal(group, replica, error))?;
+        let space = Arc::<SpaceReports>::default();
         let dialers = DialerFactory {
             group,
             peers: self.peers.clone(),
@@ -176,6 +183,7 @@ impl Host {
             appended: log.appended.clone(),
             needed: log.needed.clone(),
             acked: Arc::new(Acked::default()),
+            space: space.clone(),
         };
         let raft = Raft::new(
             replica,
@@ -188,7 +196,7 @@ impl Host {
         .map_err(|error| HostError::Fatal {
             group,
             replica,
-            reason: error.to_string(),
+            reason: log.stop.reason(&error),
         })?;
         let running = Group::new(
             group,
@@ -197,6 +205,7 @@ impl Host {
             (view, damage),
             log.clone(),
             self.leader_checks.clone(),
+            space,
         );
         let receiver = ReplicaReceiver::new(
             raft,
@@ -254,7 +263,9 @@ impl Host {
         let ended = self.lock().remove(&(group, replica));
         self.inbox.remove(group, replica);
         if let Some(ended) = &ended {
-            write_now(ended.raft()).await;
+            if !ended.log.stop.has_stopped() {
+                write_now(ended.raft()).await;
+            }
             if let Err(error) = ended.raft().shutdown().await {
                 tracing::warn!(group, replica, %error, "a replica did not stop cleanly");
             }
@@ -272,15 +283,6 @@ impl Host {
         self.doubts.forget(group, replica);
         self.write_marks(Vec::new()).await;
         Ok(self.places.wipe(group, replica)?)
-    }
-
-    /// The reason that all replicas have stopped by themselves, if they have: then it is the engine that failed, and
-    /// they work again only after it was opened anew.
-    pub fn failure(&self) -> Option<String> {
-        let groups = self.lock();
-        let stopped = groups.values().map(|group| group.progress().stopped);
-        let stopped: Option<Vec<String>> = stopped.collect();
-        stopped?.into_iter().next()
     }
 
     /// Hands all leads over to other nodes, that of the group with the lowest number last, and stands for none from now on;
@@ -342,6 +344,7 @@ impl Host {
             }
             let groups = self.groups();
             gauge(&groups, self.doubts.count());
+            self.announce_restarts();
             self.write_marks(groups).await;
         }
     }

@@ -68,7 +68,9 @@ mod net;
 mod options;
 mod pulse;
 mod run_blocking;
+mod space;
 mod state;
+mod stop;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -84,6 +86,7 @@ pub use metrics::describe as describe_metrics;
 pub use net::{Directory, Inbox};
 pub use options::Options;
 pub use run_blocking::run_blocking;
+pub use space::GroupSpace;
 pub use state::{Position, StateMachine, StateView, Txn};
 pub use transfer::Heir;
 pub use types::Reply;

@@ -164,7 +164,7 @@ impl Group {
                     })
                 }
                 Err(RaftError::APIError(_)) => Err(ProposeError::Unknown),
-                Err(fatal) => Err(ProposeError::Stopped(fatal.to_string())),
+                Err(RaftError::Fatal(fatal)) => Err(self.stopped(&fatal)),
             }
         })
     }

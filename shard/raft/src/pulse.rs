@@ -94,11 +94,12 @@ pub(crate) async fn beat(
         each_group(&mut |group| {
             let leads = group.leadership().here;
             let silence = group.heard.silence();
-            let stands = !leads && !group.stands_aside();
+            let stands = !leads && !group.stands_aside() && !group.log.stop.has_stopped();
             let ticks = stands && silence.is_none_or(|silence| silence >= quiet);
             group.raft().runtime_config().tick(ticks);
             if leads && beats {
                 leaders.push(group.raft().clone());
+                group.review_space();
             } else if ticks && turns.is_due(group) {
                 candidates.push(group.raft().clone());
             }

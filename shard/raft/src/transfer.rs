@@ -14,6 +14,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use caucus_engine::SpaceState;
 use caucus_planted as planted;
 use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
@@ -76,6 +77,8 @@ pub struct Heir {
     pub node: u32,
     /// Entries of the leader's log that it is not known to have.
     pub behind: u64,
+    /// The disk space of its node, as last reported.
+    pub space: SpaceState,
 }
 
 impl Group {
@@ -97,13 +100,14 @@ impl Group {
                     replica: id,
                     node: membership.get_node(&id)?.node,
                     behind: last.saturating_sub(matched.map_or(0, |matched| matched.index)),
+                    space: self.space_reports.last(id),
                 })
             })
             .collect();
         heirs.sort_unstable_by_key(|heir| heir.replica);
         let first = self.id() as usize % heirs.len().max(1);
         heirs.rotate_left(first);
-        heirs.sort_by_key(|heir| heir.behind.saturating_sub(NEARLY_ENTRIES));
+        heirs.sort_by_key(|heir| (heir.behind.saturating_sub(NEARLY_ENTRIES), heir.space));
         heirs
     }
 
@@ -140,7 +144,7 @@ impl Group {
             return Err(TransferError::Behind);
         }
         let begun = self.raft().trigger().transfer_leader(to).await;
-        begun.map_err(|fatal| TransferError::Stopped(fatal.to_string()))?;
+        begun.map_err(|fatal| TransferError::Stopped(self.log.stop.reason(&fatal)))?;
         let another = leadership.wait_for(|now| !now.here && now.leader.is_some());
         match timeout(limit, another).await {
             Ok(Ok(now)) => Ok(*now),

@@ -134,6 +134,17 @@ pub(crate) struct AppendResponse {
     pub(crate) log_id: Option<LogId>,
     #[prost(message, optional, tag = "3")]
     pub(crate) higher: Option<Vote>,
+    #[prost(enumeration = "DiskSpace", tag = "4")]
+    pub(crate) space: i32,
+}
+
+/// The disk space of a follower's node. A release that omits the field counts as having room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub(crate) enum DiskSpace {
+    Sufficient = 0,
+    Low = 1,
+    Full = 2,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]

@@ -126,8 +126,9 @@ fn stepped(step: Option<MoveStep>) -> Stepped {
 
 /// The log decides whether this one still leads, so nobody else is asked.
 async fn take_in(replica: &Replica, mut content: Content) -> Result<Stepped, Failure> {
-    if replica.group.view().engine().space() != SpaceState::Ok {
-        return Err(Failure::NoSpace);
+    let space = replica.group.space();
+    if space.quorum.max(space.leader) != SpaceState::Ok {
+        return Err(Failure::NoSpace(caucus_api::FullNodes(space.short_nodes)));
     }
     let (sender, part) = (content.sender, content.number);
     let is_urgent = std::mem::take(&mut content.urgent);

@@ -127,12 +127,12 @@ impl<'a> Sender<'a> {
     /// Tells all that is in the vnodes, at last while they stand still; whether they are the other group's then.
     async fn carry(&mut self) -> Result<bool, Failure> {
         let told = match self.tell().await {
-            Err(Failure::NoSpace) => return self.give_up().await,
+            Err(Failure::NoSpace(_)) => return self.give_up().await,
             told => told?,
         };
         let begun = Instant::now();
         let finished = timeout(STILL_MAX, self.finish(told)).await;
-        if let Ok(Err(Failure::NoSpace)) = finished {
+        if let Ok(Err(Failure::NoSpace(_))) = finished {
             return self.give_up().await;
         }
         let flipped = match &finished {

@@ -8,3 +8,4 @@ pub(crate) mod report;
 pub(crate) mod requests;
 pub(crate) mod server;
 pub(crate) mod shard;
+mod space;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use caucus_api::placement::{HandOver, KeyLoad, Load, VnodeLoad};
 use caucus_engine::keys::{self, state_kind};
-use caucus_engine::{Engine, Space};
+use caucus_engine::{Engine, Space, SpaceState};
 use caucus_raft::run_blocking;
 use caucus_ring::{Vnode, VnodeSet};
 
@@ -121,7 +121,9 @@ impl Shard {
         };
         let group = &handle.replica.group;
         let heirs = group.heirs();
-        if let Some(heir) = heirs.iter().find(|heir| heir.node == wanted.to) {
+        let heir = heirs.iter().find(|heir| heir.node == wanted.to);
+        // A node that is short of disk space would transfer the leadership away again.
+        if let Some(heir) = heir.filter(|heir| heir.space == SpaceState::Ok) {
             let handed = group.transfer_lead(heir.replica, VOTES_WITHIN).await;
             tracing::info!(
                 group = wanted.group,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use caucus_api::shard::{Prepare, Put, Request, Txn, Write};
-use caucus_api::{Failure, RequestBody, WriteAction, limits};
+use caucus_api::{Failure, FullNodes, RequestBody, WriteAction, limits};
 use caucus_engine::SpaceState;
 use caucus_planted as planted;
 use prost::Message;
@@ -27,7 +27,7 @@ pub(crate) struct Checked {
     pub(crate) is_guess: bool,
 }
 
-/// Checks a write.
+/// Checks a write. The caller names the nodes of a [`Failure::NoSpace`].
 pub(crate) fn check_write(encoded: &Bytes, space: SpaceState) -> Result<Checked, Failure> {
     let write = Write::decode(encoded.clone())
         .map_err(|error| Failure::Invalid(format!("the write cannot be read: {error}")))?;
@@ -118,7 +118,7 @@ fn check_put(put: &Put) -> Result<(), Failure> {
 
 fn check_space(space: SpaceState) -> Result<(), Failure> {
     match space {
-        SpaceState::Low | SpaceState::Full => Err(Failure::NoSpace),
+        SpaceState::Low | SpaceState::Full => Err(Failure::NoSpace(FullNodes::default())),
         SpaceState::Ok => Ok(()),
     }
 }
@@ -126,7 +126,7 @@ fn check_space(space: SpaceState) -> Result<(), Failure> {
 /// A deleted record takes its place in the history first.
 fn check_space_to_delete(space: SpaceState) -> Result<(), Failure> {
     match space {
-        SpaceState::Full => Err(Failure::NoSpace),
+        SpaceState::Full => Err(Failure::NoSpace(FullNodes::default())),
         SpaceState::Low | SpaceState::Ok => Ok(()),
     }
 }

@@ -31,7 +31,7 @@ use crate::node::begin::{RETRY_AFTER, begin, bootstrap, members};
 use crate::node::handle::ReplicaHandle;
 use crate::node::lead;
 use crate::node::replicas::{find_member, follow_changes, leaves_too_soon};
-use crate::node::requests::check_write;
+use crate::node::space;
 use crate::read::{self, Reads};
 use crate::replica::Replica;
 use crate::state::{GroupState, ReplicaView};
@@ -155,13 +155,21 @@ impl Shard {
 
     async fn follow(self) {
         let mut maps = self.inner.parts.maps.clone();
+        let mut errors = HashMap::new();
         loop {
             let map = maps.borrow_and_update().clone();
+            self.release_restartable().await;
             let complete = match map {
-                Some(map) => self.let_go(&map).await & self.take_up(&map).await,
+                Some(map) => self.let_go(&map).await & self.take_up(&map, &mut errors).await,
                 None => true,
             };
-            let changed = maps.changed();
+            let changed = async {
+                tokio::select! {
+                    biased;
+                    changed = maps.changed() => changed,
+                    () = self.inner.parts.host.restart_due() => Ok(()),
+                }
+            };
             let seen = match complete {
                 true => changed.await,
                 false => tokio::time::timeout(RETRY_AFTER, changed)
@@ -170,6 +178,16 @@ impl Shard {
             };
             if seen.is_err() {
                 return;
+            }
+        }
+    }
+
+    /// Releases the replicas that a full disk has stopped, so that `take_up` starts them again.
+    async fn release_restartable(&self) {
+        let host = &self.inner.parts.host;
+        for (group, replica) in host.restartable() {
+            if group != GroupId::PLACEMENT.0 && host.release(group, replica).await {
+                self.remove(group, replica);
             }
         }
     }
@@ -227,7 +245,8 @@ impl Shard {
     }
 
     /// Starts the replicas that the map has here and that don't run yet. `false`: not all could be.
-    async fn take_up(&self, map: &ClusterMap) -> bool {
+    /// `errors` has the last error of each group, so that retries do not repeat it in the log.
+    async fn take_up(&self, map: &ClusterMap, errors: &mut HashMap<u32, String>) -> bool {
         let mut complete = true;
         for group in map.groups() {
             let Some(replica) = group.replica_on(self.inner.parts.node) else {
@@ -236,10 +255,14 @@ impl Shard {
             if self.inner.replicas.load().contains_key(&group.id.0) {
                 continue;
             }
-            if let Err(error) = self.start_replica(map, group, replica.id.0).await {
+            let Err(error) = self.start_replica(map, group, replica.id.0).await else {
+                errors.remove(&group.id.0);
+                continue;
+            };
+            if errors.insert(group.id.0, error.to_string()) != Some(error.to_string()) {
                 tracing::error!(group = group.id.0, %error, "a replica cannot be started");
-                complete = false;
             }
+            complete = false;
         }
         complete
     }
@@ -465,7 +488,7 @@ impl Shard {
         deadline: Instant,
         caller: Caller,
     ) {
-        let checked = match check_write(&encoded, self.inner.parts.engine.space()) {
+        let checked = match space::admit(&handle.replica.group, &encoded) {
             Ok(checked) => checked,
             Err(failure) => return caller.fail(failure),
         };

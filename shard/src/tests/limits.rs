@@ -65,7 +65,10 @@ async fn a_full_disk_refuses_puts_and_then_deletes() {
     let engine = cluster.nodes[&1].engine.clone();
     engine.set_space(SpaceState::Low);
     let refused = cluster.ask(cluster.put(&key, "y")).await;
-    assert_eq!(failure(refused), Failure::NoSpace);
+    assert_eq!(
+        failure(refused),
+        Failure::NoSpace(caucus_api::FullNodes(vec![1]))
+    );
     let read = cluster.ask(cluster.get(&key)).await;
     assert_eq!(value(read).as_deref(), Some(&b"x"[..]));
     outcome(cluster.ask(cluster.delete(&key)).await);
@@ -73,7 +76,10 @@ async fn a_full_disk_refuses_puts_and_then_deletes() {
     // To delete takes space first.
     engine.set_space(SpaceState::Full);
     let refused = cluster.ask(cluster.delete(&key)).await;
-    assert_eq!(failure(refused), Failure::NoSpace);
+    assert_eq!(
+        failure(refused),
+        Failure::NoSpace(caucus_api::FullNodes(vec![1]))
+    );
     engine.set_space(SpaceState::Ok);
     outcome(cluster.ask(cluster.put(&key, "z")).await);
     cluster.end().await;

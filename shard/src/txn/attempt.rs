@@ -401,7 +401,7 @@ pub(super) fn definite(failure: Failure) -> Failure {
         },
         Failure::Moved { .. }
         | Failure::Busy(_)
-        | Failure::NoSpace
+        | Failure::NoSpace(_)
         | Failure::Expired
         | Failure::FutureRevision
         | Failure::Invalid(_)

@@ -170,22 +170,16 @@ impl Nemesis<'_> {
         });
         self.go_on_for("work beside a full disk", BESIDE, CUT);
         self.servers.relieve(node);
-        // Where not one block was left a sync has failed: the node or its replicas have stopped, and are to be started
-        // again.
-        match self.servers.ended(node) {
-            Some(_) => {
-                self.servers.await_end(node);
-                self.servers.revive(node, Clock::Right);
-            }
-            None if self.servers.stopped_replicas(node) != Some(0) => {
-                self.servers.kill(node);
-                self.servers.revive(node, Clock::Right);
-            }
-            None => {}
-        }
-        wait_until("a node to know that it has room", LIMIT, || {
-            !self.is_full(node)
+        // Stopped replicas restart by themselves. If a sync failed, the node exits and needs a supervisor.
+        wait_until("a node to recover or to exit", LIMIT, || {
+            let has_recovered =
+                !self.is_full(node) && self.servers.stopped_replicas(node) == Some(0);
+            has_recovered || self.servers.ended(node).is_some()
         });
+        if self.servers.ended(node).is_some() {
+            self.servers.await_end(node);
+            self.servers.revive(node, Clock::Right);
+        }
         1
     }
 

@@ -30,7 +30,7 @@ pub(super) fn refused(error: Error) -> Status {
     let refusal = match error.reason {
         Reason::Denied(denial) => denied(denial),
         Reason::Limited(why) => return Status::resource_exhausted(format!("caucus: {why}")),
-        Reason::NoSpace => Refusal::NoSpace,
+        Reason::NoSpace(_) => Refusal::NoSpace,
         Reason::FutureRevision => Refusal::FutureRevision,
         Reason::Compacted { .. } => Refusal::Compacted,
         Reason::LeaseNotFound => Refusal::LeaseNotFound,

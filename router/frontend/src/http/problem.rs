@@ -345,7 +345,7 @@ impl From<Error> for Problem {
             Reason::Denied(Denial::Crowded) => Code::Busy,
             Reason::Denied(_) => Code::NotSignedIn,
             Reason::Limited(_) => Code::LimitReached,
-            Reason::NoSpace => Code::NoSpace,
+            Reason::NoSpace(_) => Code::NoSpace,
             Reason::Expired => Code::Expired,
             Reason::FutureRevision => Code::FutureRevision,
             Reason::Compacted { .. } => Code::Compacted,

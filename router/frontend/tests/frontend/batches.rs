@@ -89,7 +89,7 @@ async fn operations_that_fail_for_now_are_sent_again_with_their_ids() {
             reason: "lost".to_owned(),
             unknown: true,
         }),
-        Some(Failure::NoSpace),
+        Some(Failure::NoSpace(Default::default())),
     ]);
     let operations: Vec<Value> = (0..20)
         .map(|n| json!({"put": {"key": format!("/d{n}/s/k"), "value": n}}))

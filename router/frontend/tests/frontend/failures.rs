@@ -44,7 +44,7 @@ async fn final_failures_are_told_with_their_outcome() {
     let door = Door::open().await;
     let mut client = door.client().await;
     for (failure, status, code) in [
-        (Failure::NoSpace, 507, "no_space"),
+        (Failure::NoSpace(Default::default()), 507, "no_space"),
         (Failure::Expired, 409, "expired"),
         (Failure::FutureRevision, 400, "future_revision"),
         (Failure::Compacted { revision: 7 }, 410, "compacted"),
@@ -65,7 +65,8 @@ async fn final_failures_are_told_with_their_outcome() {
         reason: "lost".to_owned(),
         unknown: true,
     };
-    door.groups.fail([Some(lost), Some(Failure::NoSpace)]);
+    door.groups
+        .fail([Some(lost), Some(Failure::NoSpace(Default::default()))]);
     let problem = client
         .put("/v1/kv/k", "v")
         .await

@@ -44,7 +44,8 @@ async fn probes() {
     let mut client = door.client().await;
     assert_eq!(client.get("/healthz").await.status, 200);
     assert_eq!(&client.get("/metrics").await.body[..], b"caucus_test 1\n");
-    door.groups.fail([Some(Failure::NoSpace)]);
+    door.groups
+        .fail([Some(Failure::NoSpace(Default::default()))]);
     let ready = client.get("/readyz").await;
     assert_eq!(ready.status, 503);
     assert_eq!(ready.json()["groups"].as_array().unwrap().len(), 1);

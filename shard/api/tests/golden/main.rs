@@ -471,7 +471,11 @@ fn failures() {
         (Failure::NotLeader { leader: None }, "0801"),
         (Failure::Moved { epoch: 9 }, "08022009"),
         (Failure::Busy(text()), "08031203776879"),
-        (Failure::NoSpace, "0804"),
+        (Failure::NoSpace(Default::default()), "0804"),
+        (
+            Failure::NoSpace(caucus_api::FullNodes(vec![1, 2])),
+            "08041204312c2032",
+        ),
         (
             Failure::Unavailable {
                 reason: text(),

@@ -216,7 +216,7 @@ impl RaftLogReader<TypeConfig> for LogHandle {
             Bound::Excluded(end) => *end,
             Bound::Unbounded => u64::MAX,
         };
-        self.0.read(start, end, usize::MAX)
+        self.0.stop.observe(self.0.read(start, end, usize::MAX))
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -224,6 +224,7 @@ impl RaftLogReader<TypeConfig> for LogHandle {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.0.read(start, end, self.0.place.read_bytes_max)
+        let entries = self.0.read(start, end, self.0.place.read_bytes_max);
+        self.0.stop.observe(entries)
     }
 }

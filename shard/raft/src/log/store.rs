@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock};
 
 use bytes::Bytes;
 use caucus_engine::record::{CHAIN_START, encode_record};
-use caucus_engine::{Engine, Space, WriteBatch, keys};
+use caucus_engine::{Engine, Space, SpaceState, WriteBatch, keys};
 use caucus_planted as planted;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use prost::Message;
@@ -16,6 +16,7 @@ use tokio::sync::{oneshot, watch};
 use super::tail::Tail;
 use super::writer::stopped;
 use super::{Mark, Marks, Needed, Op, Writer};
+use crate::stop::Stop;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use crate::wire;
 
@@ -62,6 +63,8 @@ pub(crate) struct Log {
     broken: OnceLock<caucus_engine::Error>,
     /// Whether the replica is being wiped, or has been. Held while its state is written.
     wiped: RwLock<bool>,
+    /// Whether the replica has stopped, and why.
+    pub(crate) stop: Stop,
 }
 
 #[derive(Debug)]
@@ -174,6 +177,7 @@ impl Log {
             committed: mark.map_or(0, |mark| mark.committed),
             broken: OnceLock::new(),
             wiped: RwLock::default(),
+            stop: Stop::default(),
         }))
     }
 
@@ -292,6 +296,18 @@ impl Log {
     pub(crate) fn set_broken(&self, error: &caucus_engine::Error) {
         // The first error is the cause, the others follow from it.
         let _ = self.broken.set(error.clone());
+        self.stop.note_storage(error);
+    }
+
+    /// Wakes a state machine that waits for a write which has failed, so that it ends. The log must be broken.
+    pub(crate) fn wake_waiters(&self) {
+        debug_assert!(self.broken().is_some());
+        self.written.send_replace(u64::MAX);
+    }
+
+    /// The disk space of this node.
+    pub(crate) fn space(&self) -> SpaceState {
+        self.engine.space()
     }
 
     pub(super) fn set_durable_vote(&self, vote: wire::Vote) {
@@ -463,7 +479,7 @@ impl RaftLogStorage<TypeConfig> for LogHandle {
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        self.0.committed()
+        self.0.stop.observe(self.0.committed())
     }
 
     async fn get_log_reader(&mut self) -> LogHandle {
@@ -520,10 +536,12 @@ impl RaftLogStorage<TypeConfig> for LogHandle {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        self.0.truncate(last.map(Into::into)).await
+        let truncated = self.0.truncate(last.map(Into::into)).await;
+        self.0.stop.observe(truncated)
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        self.0.purge(upto.into()).await
+        let purged = self.0.purge(upto.into()).await;
+        self.0.stop.observe(purged)
     }
 }

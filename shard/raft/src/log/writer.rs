@@ -211,6 +211,7 @@ impl Op {
     }
 
     fn fail(self, error: &caucus_engine::Error) {
+        self.log().stop.note_storage(error);
         let error = io::Error::other(error.clone());
         match self {
             Op::Append { done, .. } => done.io_completed(Err(error)),

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_engine::Engine;
+use caucus_engine::{Engine, SpaceState};
 use caucus_peer::{Frame, Handler, Link, Service};
 use futures::StreamExt;
 use openraft::raft::{
@@ -77,6 +77,9 @@ impl ReplicaReceiver {
             return;
         }
         let index = missing.index;
+        self.log.stop.note(format!(
+            "the replica is in doubt: its log has lost entry {index}, which it had acknowledged"
+        ));
         tracing::error!(
             group,
             replica,
@@ -115,9 +118,11 @@ impl Inbox {
         replicas.remove(&(group, replica));
     }
 
+    /// A stopped replica counts as absent. openraft would log an error for each message that it gets.
     fn find(&self, to: wire::To) -> Option<Arc<ReplicaReceiver>> {
         let replicas = self.replicas.read().expect("no panic under this lock");
-        replicas.get(&(to.group, to.replica)).cloned()
+        let found = replicas.get(&(to.group, to.replica));
+        found.filter(|found| !found.log.stop.has_stopped()).cloned()
     }
 
     fn append(&self, link: &Arc<Link>, frame: Frame) -> Result<(), prost::DecodeError> {
@@ -173,7 +178,7 @@ impl Inbox {
                         replica.has_lost(missing.into()).await;
                         wire::AppendResponse::default()
                     }
-                    result => append_response(result),
+                    result => append_response(result, replica.log.space()),
                 },
                 Err(_) => wire::AppendResponse::default(),
             };
@@ -324,7 +329,7 @@ async fn serve_appends(
             let Some(frame) = frame else { return };
             let failed = !matches!(result, Ok(Ok(_)));
             let response = match result {
-                Ok(result) => append_response(result),
+                Ok(result) => append_response(result, replica.log.space()),
                 Err(_) => wire::AppendResponse::default(),
             };
             reply(&link, &frame, &response);
@@ -382,8 +387,12 @@ fn append_request(request: wire::AppendRequest) -> AppendEntriesRequest<TypeConf
     }
 }
 
-fn append_response(result: StreamAppendResult<TypeConfig>) -> wire::AppendResponse {
+fn append_response(
+    result: StreamAppendResult<TypeConfig>,
+    space: SpaceState,
+) -> wire::AppendResponse {
     let mut response = wire::AppendResponse::default();
+    response.set_space(space.into());
     match result {
         Ok(matched) => {
             response.set_result(wire::AppendResult::Matched);

@@ -24,6 +24,7 @@ use tokio::sync::watch;
 
 use super::{Acked, Directory};
 use crate::log::Needed;
+use crate::space::SpaceReports;
 use crate::types::{Member, TypeConfig, Vote};
 use crate::wire;
 
@@ -51,6 +52,7 @@ pub(crate) struct DialerFactory {
     /// Entries that its log keeps.
     pub(crate) needed: Arc<Needed>,
     pub(crate) acked: Arc<Acked>,
+    pub(crate) space: Arc<SpaceReports>,
 }
 
 /// One replica, seen from another.
@@ -102,7 +104,13 @@ impl Dialer {
         }
     }
 
+    /// Fails while replication to this replica is paused: see [`crate::space`].
+    pub(super) fn check_space(&self) -> Result<(), Unreachable<TypeConfig>> {
+        check_space(&self.factory.space, self.to, self.service)
+    }
+
     async fn lane(&self) -> Result<(Arc<Peer>, Lane), RPCError<TypeConfig>> {
+        self.check_space().map_err(RPCError::Unreachable)?;
         let peer = self.peer().map_err(RPCError::Unreachable)?;
         let lane = peer.lane().await.map_err(rpc_error)?;
         Ok((peer, lane))
@@ -154,6 +162,18 @@ pub(super) fn rpc_error(error: CallError) -> RPCError<TypeConfig> {
     }
 }
 
+/// Heartbeats always pass: they need no space, and their responses end the pause.
+fn check_space(
+    reports: &SpaceReports,
+    to: wire::To,
+    service: Service,
+) -> Result<(), Unreachable<TypeConfig>> {
+    match !matches!(service, Service::RaftHeartbeat) && reports.is_paused(to.replica) {
+        true => Err(Unreachable::from_string("the replica's disk is full")),
+        false => Ok(()),
+    }
+}
+
 fn unreadable(error: prost::DecodeError) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::new(&error))
 }
@@ -177,8 +197,9 @@ fn encode_append(
     }
 }
 
-fn append_result(body: Bytes) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
-    let response = wire::AppendResponse::decode(body).map_err(unreadable)?;
+fn append_result(
+    response: &wire::AppendResponse,
+) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
     match (response.result(), response.log_id, response.higher) {
         (wire::AppendResult::Matched, log_id, _) => Ok(Ok(log_id.map(Into::into))),
         (wire::AppendResult::Conflict, Some(log_id), _) => {
@@ -258,22 +279,27 @@ impl NetStreamAppend<TypeConfig> for Dialer {
             // Each request is queued when it is taken from `input`, so they arrive in order;
             // only the answers are waited for side by side.
             let requests = Unhurried::new(input, self.factory.appended.subscribe()).into_stream();
-            let acked = self.factory.acked.clone();
+            let (acked, space) = (self.factory.acked.clone(), self.factory.space.clone());
             let answers = requests.map(move |rpc| {
                 let last = rpc.entries.last().map(|entry| entry.log_id);
                 let term = rpc.vote.leader_id.term;
-                let body = Bytes::from(encode_append(to, stream, rpc).encode_to_vec());
-                let asked = lane.ask(service, body);
-                let (peer, acked) = (peer.clone(), acked.clone());
+                let allowed = check_space(&space, to, service).map_err(RPCError::Unreachable);
+                let asked = allowed.and_then(|()| {
+                    let body = Bytes::from(encode_append(to, stream, rpc).encode_to_vec());
+                    lane.ask(service, body).map_err(rpc_error)
+                });
+                let (peer, acked, space) = (peer.clone(), acked.clone(), space.clone());
                 async move {
                     if planted::is(planted::ACKED_BEFORE_QUORUM) && last.is_some() {
                         return Ok(Ok(last));
                     }
-                    let answer = tokio::time::timeout(limit, asked.map_err(rpc_error)?).await;
+                    let answer = tokio::time::timeout(limit, asked?).await;
                     let body = answer
                         .unwrap_or_else(|_| Err(peer.timed_out()))
                         .map_err(rpc_error)?;
-                    let answer = append_result(body)?;
+                    let response = wire::AppendResponse::decode(body).map_err(unreadable)?;
+                    let answer = append_result(&response)?;
+                    space.note(to.replica, term, response.space().into());
                     match acked.contradicts(to.replica, term, &answer) {
                         true => Err(unavailable()),
                         false => Ok(answer),

@@ -74,7 +74,7 @@ impl Staging {
         let installed = raft
             .install_full_snapshot(vote.into(), snapshot)
             .await
-            .map_err(|error| error.to_string())?;
+            .map_err(|_| "the replica has stopped".to_owned())?;
         metrics::snapshot("received", "ok");
         Ok(Some(installed.vote.into()))
     }

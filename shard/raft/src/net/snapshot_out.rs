@@ -58,6 +58,7 @@ async fn send(
     source: SnapshotSource,
 ) -> Result<SnapshotResponse<TypeConfig>, Failure> {
     let begun = Instant::now();
+    dialer.check_space().map_err(StreamingError::Unreachable)?;
     let peer = dialer.peer().map_err(StreamingError::Unreachable)?;
     let lane = peer.own_lane().await.map_err(failure)?;
     let chunk_bytes = dialer.factory.snapshot_chunk_bytes;

@@ -295,7 +295,8 @@ impl RaftStateMachine<TypeConfig> for Adapter {
         let mut rounds = entries.ready_chunks(ROUND_ENTRIES_MAX);
         while let Some(round) = rounds.next().await {
             let items = round.into_iter().collect::<io::Result<Vec<_>>>()?;
-            self.round(items).await?;
+            let applied = self.round(items).await;
+            self.log.stop.observe(applied)?;
         }
         Ok(())
     }
@@ -307,6 +308,7 @@ impl RaftStateMachine<TypeConfig> for Adapter {
     async fn get_snapshot_builder(&mut self) -> Builder {
         planted::at(planted::SNAPSHOT_BUILDING);
         let flushed = applied::flushed(&self.view).map_err(io::Error::other);
+        let flushed = self.log.stop.observe(flushed);
         Builder(Some(flushed.map(|flushed| Snapshot {
             meta: flushed.meta(),
             snapshot: StateSnapshot::Named,
@@ -318,12 +320,13 @@ impl RaftStateMachine<TypeConfig> for Adapter {
         _meta: &SnapshotMeta,
         snapshot: StateSnapshot,
     ) -> io::Result<()> {
-        match snapshot {
+        let installed = match snapshot {
             StateSnapshot::Staged(staged) => self.install(staged).await.map_err(io::Error::other),
             StateSnapshot::Named | StateSnapshot::View(_) => {
                 Err(io::Error::other("what is here cannot be installed"))
             }
-        }
+        };
+        self.log.stop.observe(installed)
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<OpenraftSnapshot>> {

@@ -89,6 +89,11 @@ async fn a_leader_whose_disk_fails_gives_way() {
     let lost = within("an answer", lost).await;
     until("it leads no more", || !group.leadership().here).await;
     until("it has stopped", || group.progress().stopped.is_some()).await;
+    let reason = "storage has failed and must be reopened: storage input/output failed: simulated";
+    assert_eq!(
+        cluster.nodes[&leader].host.failure().as_deref(),
+        Some(reason)
+    );
     cluster.stop(leader).await;
     let next = cluster.leader().await;
     let numbers = cluster.propose(next, commands("c", 1, 10)).await;
@@ -156,6 +161,9 @@ async fn a_leader_that_finds_its_state_damaged_gives_way() {
     let group = cluster.nodes[&leader].group.clone();
     until("it leads no more", || !group.leadership().here).await;
     until("it has stopped", || group.progress().stopped.is_some()).await;
+    let reason = group.progress().stopped.unwrap();
+    assert!(reason.starts_with("storage is corrupt: "), "{reason}");
+    assert_eq!(cluster.nodes[&leader].host.failure(), None);
     cluster.stop(leader).await;
     let next = cluster.leader().await;
     assert_eq!(cluster.propose(next, commands("c", 1, 10)).await, [22]);

@@ -14,6 +14,7 @@ mod places;
 mod read_index;
 mod reads;
 mod snapshots;
+mod space;
 mod support;
 mod support_cluster;
 mod support_disk;

@@ -1,0 +1,100 @@
+//! Replicas that have stopped: their restart after a full disk, and the failures that need a new process.
+//!
+//! A write that fails for lack of space stops its replica, because later writes would follow a hole. Nothing of the failed
+//! write is in the engine, so the stored replica is what a crash at that moment would have left. The replica is therefore
+//! restarted from the engine, as after a crash, once the engine accepts writes again:
+//!
+//! ```text
+//!   stopped ─▶ the engine has room ─▶ restart_due ─▶ release: no more writes, sync ─▶ the owner calls start
+//! ```
+
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use caucus_engine::SpaceState;
+use futures::future::BoxFuture;
+use tokio::sync::{Notify, oneshot};
+
+use super::Host;
+use crate::Group;
+
+/// Announcements, one a second, after which a replica counts as having no owner that restarts it.
+const ANNOUNCEMENTS_MAX: u32 = 60;
+
+#[derive(Default)]
+pub(super) struct Recovery {
+    due: Notify,
+    /// Announcements since the last restart.
+    unanswered: AtomicU32,
+}
+
+impl Host {
+    /// The replicas, by group and id, that stopped for lack of disk space and can run again.
+    pub fn restartable(&self) -> Vec<(u32, u64)> {
+        let groups = self.lock();
+        let stopped = groups.iter().filter(|(_, it)| it.log.stop.awaits_space());
+        let has_room = |_: &(u32, u64)| self.engine.space() != SpaceState::Full;
+        stopped.map(|(id, _)| *id).filter(has_room).collect()
+    }
+
+    /// Completes within a second while [`Host::restartable`] is not empty.
+    pub async fn restart_due(&self) {
+        self.recovery.due.notified().await;
+    }
+
+    /// Prepares a replica of [`Host::restartable`] for another [`Host::start`]. Returns `false` if it must not start.
+    pub fn release(&self, group: u32, replica: u64) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let Some(stopped) = self.group(group, replica) else {
+                return false;
+            };
+            // An error here is the one that stopped it.
+            let _ = stopped.raft().shutdown().await;
+            stopped.log.give_up().await;
+            stopped.log.wake_waiters();
+            // A log that is opened takes everything in the engine for durable.
+            let (sender, synced) = oneshot::channel();
+            self.engine.sync(Box::new(move |result| {
+                let _ = sender.send(result);
+            }));
+            if !matches!(synced.await, Ok(Ok(()))) {
+                return false;
+            }
+            self.end(group, replica).await;
+            self.recovery.unanswered.store(0, Ordering::Relaxed);
+            tracing::info!(
+                group,
+                replica,
+                "disk space is available; restarting the replica"
+            );
+            true
+        })
+    }
+
+    /// The reason to restart the whole node, if there is one: all replicas have stopped, so the engine has failed.
+    ///
+    /// A full disk and corruption are no such reason. A new process would repair neither, and a running node reports them.
+    pub fn failure(&self) -> Option<String> {
+        let groups = self.lock();
+        let reason = |group: &Group| group.progress().stopped;
+        if self.recovery.unanswered.load(Ordering::Relaxed) > ANNOUNCEMENTS_MAX {
+            let mut waiting = groups.values().filter(|it| it.log.stop.awaits_space());
+            return waiting.find_map(reason);
+        }
+        let failed = |group: &Group| {
+            let stop = &group.log.stop;
+            reason(group).filter(|_| !stop.awaits_space() && !stop.is_corruption())
+        };
+        let reasons: Option<Vec<String>> = groups.values().map(failed).collect();
+        reasons?.into_iter().next()
+    }
+
+    /// Runs once a second.
+    pub(super) fn announce_restarts(&self) {
+        if self.restartable().is_empty() {
+            self.recovery.unanswered.store(0, Ordering::Relaxed);
+        } else {
+            self.recovery.unanswered.fetch_add(1, Ordering::Relaxed);
+            self.recovery.due.notify_waiters();
+        }
+    }
+}

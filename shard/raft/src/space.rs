@@ -1,0 +1,287 @@
+//! The disk space of a group's replicas, and what the leader does about it.
+//!
+//! Followers report their [`SpaceState`] in every response to an append or a heartbeat. The *quorum state* is the best
+//! state that a majority of the voters has. One full disk of three therefore changes nothing for clients:
+//!
+//! - **Writes** are admitted by the quorum state. A group that kept writing without a majority with room would use up the
+//!   reserves, and then lose its quorum for reads and deletes too.
+//! - **A leader** with less room than the quorum transfers its leadership. It also campaigns late: see [`crate::campaign`].
+//! - **Replication to a follower** that is `Full` pauses while the quorum has room. The follower keeps the rest of its
+//!   reserve and its process, and catches up later. If the quorum is short too, the follower gets every entry, because
+//!   deletes and compaction need it.
+//!
+//! None of this affects safety: to openraft a paused follower is an unreachable one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use caucus_engine::SpaceState;
+use openraft::async_runtime::WatchReceiver;
+use tokio::time::Instant;
+
+use crate::campaign::PATIENCE;
+use crate::{Group, TransferError, wire};
+
+/// A follower that has not responded for this long does not count towards the quorum.
+const REPORT_LIFETIME: Duration = PATIENCE;
+/// The time limit for the election that completes a transfer.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The disk space of a group, as its leader knows it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct GroupSpace {
+    /// The state of the leader's node.
+    pub leader: SpaceState,
+    /// The best state that a majority of the voters has.
+    pub quorum: SpaceState,
+    /// The nodes of the voters that are short of space, in ascending order.
+    pub short_nodes: Vec<u32>,
+}
+
+/// The reports of a leader's followers.
+#[derive(Debug, Default)]
+pub(crate) struct SpaceReports {
+    /// Whether any report is not `Ok`. While none is, requests take no lock.
+    any_short: AtomicBool,
+    term: Mutex<TermReports>,
+}
+
+/// The reports of one term.
+#[derive(Debug, Default)]
+struct TermReports {
+    term: u64,
+    first_at: Option<Instant>,
+    followers: BTreeMap<u64, (SpaceState, Instant)>,
+    paused: BTreeSet<u64>,
+}
+
+impl SpaceReports {
+    fn lock(&self) -> MutexGuard<'_, TermReports> {
+        self.term.lock().expect("no panic under this lock")
+    }
+
+    /// Records a follower's response to a request of `term`.
+    pub(crate) fn note(&self, follower: u64, term: u64, space: SpaceState) {
+        let mut reports = self.lock();
+        if term < reports.term {
+            return;
+        }
+        reports.enter(term);
+        let now = Instant::now();
+        reports.first_at.get_or_insert(now);
+        reports.followers.insert(follower, (space, now));
+        if space != SpaceState::Full {
+            reports.paused.remove(&follower);
+        }
+        let mut states = reports.followers.values();
+        let any_short = states.any(|(space, _)| *space != SpaceState::Ok);
+        self.any_short.store(any_short, Ordering::Relaxed);
+    }
+
+    /// The last report of a follower; `Ok` if there is none.
+    pub(crate) fn last(&self, follower: u64) -> SpaceState {
+        let report = self.lock().followers.get(&follower).copied();
+        report.map_or(SpaceState::Ok, |(space, _)| space)
+    }
+
+    /// Whether a follower gets no entries and no snapshot.
+    pub(crate) fn is_paused(&self, follower: u64) -> bool {
+        self.any_short.load(Ordering::Relaxed) && self.lock().paused.contains(&follower)
+    }
+}
+
+impl TermReports {
+    /// Discards the reports of an earlier term.
+    fn enter(&mut self, term: u64) {
+        if term > self.term {
+            *self = TermReports {
+                term,
+                ..TermReports::default()
+            };
+        }
+    }
+
+    fn recent(&self, follower: u64) -> Option<SpaceState> {
+        let (space, at) = self.followers.get(&follower)?;
+        (at.elapsed() < REPORT_LIFETIME).then_some(*space)
+    }
+
+    /// As `recent`, but a new leader assumes room on followers that have not responded yet.
+    fn assumed(&self, follower: u64) -> Option<SpaceState> {
+        let is_new = self
+            .first_at
+            .is_none_or(|at| at.elapsed() < REPORT_LIFETIME);
+        self.recent(follower).or(is_new.then_some(SpaceState::Ok))
+    }
+}
+
+/// The best state that a majority of each configuration has; `None` if too few voters have a known state.
+fn quorum_state(
+    configs: &[BTreeSet<u64>],
+    state: impl Fn(u64) -> Option<SpaceState>,
+) -> Option<SpaceState> {
+    configs.iter().try_fold(SpaceState::Ok, |worst, voters| {
+        let mut states: Vec<_> = voters.iter().filter_map(|id| state(*id)).collect();
+        states.sort_unstable();
+        Some(worst.max(*states.get(voters.len() / 2)?))
+    })
+}
+
+impl Group {
+    /// The disk space of the group. Only the leader's view includes the other replicas.
+    pub fn space(&self) -> GroupSpace {
+        let leader = self.log.space();
+        if leader == SpaceState::Ok && !self.space_reports.any_short.load(Ordering::Relaxed) {
+            return GroupSpace::default();
+        }
+        let metrics = self.raft().server_metrics();
+        let stored = metrics.borrow_watched().membership_config.clone();
+        let term = self.leadership().term;
+        let mut reports = self.space_reports.lock();
+        reports.enter(term);
+        let state = |id| match id == self.replica() {
+            true => Some(leader),
+            false => reports.assumed(id),
+        };
+        let is_short = |id: &u64| state(*id).is_some_and(|state| state != SpaceState::Ok);
+        let short = stored.voter_ids().filter(is_short);
+        let short: BTreeSet<u32> = short
+            .filter_map(|id| Some(stored.get_node(&id)?.node))
+            .collect();
+        GroupSpace {
+            leader,
+            // A group without a quorum fails for that reason, not for lack of space.
+            quorum: quorum_state(stored.membership().get_joint_config(), state).unwrap_or(leader),
+            short_nodes: short.into_iter().collect(),
+        }
+    }
+
+    /// Pauses or resumes replication, and starts a leadership transfer if one is needed. A leader calls this with every
+    /// heartbeat.
+    pub(crate) fn review_space(&self) {
+        let space = self.space();
+        if self.space_reports.any_short.load(Ordering::Relaxed) {
+            self.choose_paused(space.leader);
+        }
+        if space.quorum < space.leader {
+            tokio::spawn(self.clone().transfer_for_space(space));
+        }
+    }
+
+    fn choose_paused(&self, leader: SpaceState) {
+        let metrics = self.raft().server_metrics();
+        let stored = metrics.borrow_watched().membership_config.clone();
+        let mut reports = self.space_reports.lock();
+        let state = |id| match id == self.replica() {
+            true => Some(leader),
+            false => reports.recent(id),
+        };
+        let quorum = quorum_state(stored.membership().get_joint_config(), state);
+        let pauses = |id: &u64| {
+            quorum == Some(SpaceState::Ok) && reports.recent(*id) == Some(SpaceState::Full)
+        };
+        let paused: BTreeSet<u64> = reports.followers.keys().copied().filter(pauses).collect();
+        for replica in paused.difference(&reports.paused) {
+            tracing::warn!(
+                group = self.id(),
+                replica,
+                node = stored.get_node(replica).map(|member| member.node),
+                "pausing replication to a replica whose disk is full"
+            );
+        }
+        reports.paused = paused;
+    }
+
+    /// Tries each voter with enough room once. The next heartbeat repeats a failed attempt.
+    async fn transfer_for_space(self, space: GroupSpace) {
+        for heir in self.heirs() {
+            if heir.space > space.quorum || !self.keeps_up(heir.replica) {
+                continue;
+            }
+            let (group, to) = (self.id(), heir.node);
+            match self.transfer_lead(heir.replica, TRANSFER_TIMEOUT).await {
+                Ok(_) => {
+                    tracing::warn!(
+                        group,
+                        to,
+                        "transferred leadership: this node is short of disk space"
+                    );
+                    return;
+                }
+                Err(TransferError::Behind) => {}
+                Err(error) => {
+                    tracing::debug!(group, to, %error, "leadership transfer failed");
+                    return;
+                }
+            }
+        }
+    }
+}
+
+impl From<SpaceState> for wire::DiskSpace {
+    fn from(state: SpaceState) -> Self {
+        match state {
+            SpaceState::Ok => wire::DiskSpace::Sufficient,
+            SpaceState::Low => wire::DiskSpace::Low,
+            SpaceState::Full => wire::DiskSpace::Full,
+        }
+    }
+}
+
+impl From<wire::DiskSpace> for SpaceState {
+    fn from(space: wire::DiskSpace) -> Self {
+        match space {
+            wire::DiskSpace::Sufficient => SpaceState::Ok,
+            wire::DiskSpace::Low => SpaceState::Low,
+            wire::DiskSpace::Full => SpaceState::Full,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OK: Option<SpaceState> = Some(SpaceState::Ok);
+    const LOW: Option<SpaceState> = Some(SpaceState::Low);
+    const FULL: Option<SpaceState> = Some(SpaceState::Full);
+
+    #[test]
+    fn the_quorum_state_is_the_best_state_of_a_majority() {
+        let cases: [(&[Option<SpaceState>], _); 8] = [
+            (&[LOW], LOW),
+            (&[OK, LOW], LOW),
+            (&[FULL, OK, OK], OK),
+            (&[FULL, OK, LOW], LOW),
+            (&[None, OK, OK], OK),
+            (&[None, OK, FULL], FULL),
+            (&[None, OK, None], None),
+            (&[FULL, None, OK, OK, OK], OK),
+        ];
+        for (states, expected) in cases {
+            let voters = [(0..states.len() as u64).collect()];
+            let found = quorum_state(&voters, |id| states[id as usize]);
+            assert_eq!(found, expected, "{states:?}");
+        }
+        let joint = [BTreeSet::from([0, 1, 2]), BTreeSet::from([1, 2, 3])];
+        assert_eq!(
+            quorum_state(&joint, |id| [OK, OK, LOW, LOW][id as usize]),
+            LOW
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn reports_expire_and_end_with_their_term() {
+        let reports = SpaceReports::default();
+        reports.note(1, 5, SpaceState::Low);
+        reports.note(1, 4, SpaceState::Ok);
+        let states = || [1, 2].map(|id| reports.lock().assumed(id));
+        assert_eq!(states(), [LOW, OK]);
+        tokio::time::advance(REPORT_LIFETIME).await;
+        assert_eq!(states(), [None, None]);
+        reports.note(2, 6, SpaceState::Full);
+        assert_eq!(states(), [OK, FULL]);
+    }
+}

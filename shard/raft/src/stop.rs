@@ -1,0 +1,102 @@
+//! The reason that a replica has stopped.
+//!
+//! openraft's own error says only "raft stopped", or wraps the cause in a dump of its log ids. So the storage adapters
+//! record the first error before openraft sees it, and operators get that one.
+
+use std::io;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use caucus_engine::Error;
+use openraft::errors::Fatal;
+
+use crate::types::TypeConfig;
+
+/// Whether one replica has stopped, and why.
+#[derive(Debug, Default)]
+pub(crate) struct Stop {
+    cause: OnceLock<Cause>,
+    has_stopped: AtomicBool,
+}
+
+#[derive(Debug)]
+enum Cause {
+    Storage(Error),
+    Other(String),
+}
+
+impl Stop {
+    /// Records a cause. The first one stays, because later errors follow from it.
+    pub(crate) fn note(&self, cause: String) {
+        self.cause.get_or_init(|| Cause::Other(cause));
+    }
+
+    /// As [`Stop::note`], for an error of the engine.
+    pub(crate) fn note_storage(&self, error: &Error) {
+        self.cause.get_or_init(|| Cause::Storage(error.clone()));
+    }
+
+    /// Records the error of a result that goes to openraft, which stops at any such error.
+    pub(crate) fn observe<T>(&self, result: io::Result<T>) -> io::Result<T> {
+        result.inspect_err(|error| {
+            let storage = error.get_ref().and_then(|inner| inner.downcast_ref());
+            match (storage, error.raw_os_error()) {
+                (Some(storage), _) => self.note_storage(storage),
+                (None, Some(code)) => self.note_storage(&io::Error::from_raw_os_error(code).into()),
+                (None, None) => self.note(error.to_string()),
+            }
+        })
+    }
+
+    /// Marks the replica as stopped. Returns the cause, unless the stop was requested.
+    pub(crate) fn finish(&self) -> Option<String> {
+        self.has_stopped.store(true, Ordering::Relaxed);
+        self.cause()
+            .filter(|_| self.storage() != Some(&Error::Closed))
+    }
+
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.has_stopped.load(Ordering::Relaxed)
+    }
+
+    /// Whether free disk space is all that the replica needs to run again.
+    pub(crate) fn awaits_space(&self) -> bool {
+        self.storage()
+            .is_some_and(|error| error.is_no_space() && !error.needs_reopen())
+    }
+
+    pub(crate) fn is_corruption(&self) -> bool {
+        self.storage().is_some_and(Error::is_corruption)
+    }
+
+    /// The reason for operators, given openraft's error.
+    pub(crate) fn reason(&self, fatal: &Fatal<TypeConfig>) -> String {
+        self.cause().unwrap_or_else(|| {
+            let reason = match fatal {
+                Fatal::StorageError(_) => {
+                    "a storage operation failed; the node's log has the details"
+                }
+                Fatal::Panicked => "an internal error occurred; the node's log has the details",
+                Fatal::Stopped => "the replica was shut down",
+            };
+            reason.to_owned()
+        })
+    }
+
+    fn cause(&self) -> Option<String> {
+        Some(match self.cause.get()? {
+            Cause::Storage(error) if self.awaits_space() => {
+                format!("{error}; the replica restarts when disk space is freed")
+            }
+            Cause::Storage(error) => error.to_string(),
+            Cause::Other(cause) => cause.clone(),
+        })
+    }
+
+    fn storage(&self) -> Option<&Error> {
+        match self.cause.get()? {
+            Cause::Storage(error) => Some(error),
+            Cause::Other(_) => None,
+        }
+    }
+}
