@@ -214,10 +214,12 @@ impl Reports {
             let leaders = liveness
                 .leaders()
                 .map(|(group, leader)| (group, leader.node));
+            // A node that is short of disk space declines leaderships.
+            let has_room = |id: &NodeId| known.get(id).is_none_or(|about| !about.low_space);
             work.look_at_leads(
                 catalog,
                 &leaders.collect(),
-                &health.usable,
+                &health.usable.iter().copied().filter(has_room).collect(),
                 &health.weights,
                 now,
             );

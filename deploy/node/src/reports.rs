@@ -9,7 +9,7 @@ use caucus_api::placement::{
 };
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::{PlacementClient, Roster};
-use caucus_engine::{Engine, Stats};
+use caucus_engine::{Engine, SpaceState, Stats};
 use caucus_raft::{Group, Host};
 use caucus_ring::{LEVEL, NodeId};
 use caucus_router::Router;
@@ -108,6 +108,7 @@ impl Reporter {
                     has_leader: contact.has_leader,
                     silent: contact.silent,
                     out_of_sync: contact.out_of_sync,
+                    no_space: contact.leads && group.space().quorum != SpaceState::Ok,
                 }),
             }
         };

@@ -302,7 +302,6 @@ impl Node {
         let shard = Shard::start(ShardParts {
             node,
             host: self.host.clone(),
-            engine: self.engine.clone(),
             revisions: oracle.clone(),
             others,
             activations: oracle,

@@ -1,8 +1,9 @@
 //! The replicas of a node: what they share, and their life.
 
+mod recovery;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -15,12 +16,14 @@ use openraft::{Config, SnapshotPolicy};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use self::recovery::Recovery;
 use crate::campaign::PATIENCE;
 use crate::doubt::Doubts;
 use crate::log::{Log, LogHandle, LogPlace, MILESTONE_BYTES_MAX, Mark, Marks, OpenError, Writer};
 use crate::net::{
     Acked, DialerFactory, Directory, Inbox, LeaderChecks, ReplicaReceiver, nothing_committed,
 };
+use crate::space::SpaceReports;
 use crate::state::{Adapter, Damage, Places, StateMachine, StateView, applied, write_now};
 use crate::types::Raft;
 use crate::{Contact, Group, HostError, Options, metrics, pulse};
@@ -56,7 +59,7 @@ pub struct Host {
     leader_checks: Arc<LeaderChecks>,
     inbox: Arc<Inbox>,
     groups: Mutex<BTreeMap<(u32, u64), Group>>,
-    is_leaving: AtomicBool,
+    recovery: Recovery,
     shutdown: CancellationToken,
 }
 
@@ -87,7 +90,7 @@ impl Host {
             doubts: Arc::default(),
             writer,
             groups: Mutex::new(BTreeMap::new()),
-            is_leaving: AtomicBool::new(false),
+            recovery: Recovery::default(),
             shutdown: CancellationToken::new(),
         });
         tokio::spawn(host.clone().run_maintenance());
@@ -174,6 +177,7 @@ impl Host {
         log.check_reaches(adapter.applied())
             .map_err(|error| self.refusal(group, replica, error))?;
         let acked = Arc::new(Acked::default());
+        let space = Arc::<SpaceReports>::default();
         let dialers = DialerFactory {
             group,
             peers: self.peers.clone(),
@@ -182,6 +186,7 @@ impl Host {
             appended: log.appended.clone(),
             needed: log.needed.clone(),
             acked: acked.clone(),
+            space: space.clone(),
         };
         let raft = Raft::new(
             replica,
@@ -194,7 +199,7 @@ impl Host {
         .map_err(|error| HostError::Fatal {
             group,
             replica,
-            reason: error.to_string(),
+            reason: log.stop.reason(&error),
         })?;
         let running = Group::new(
             group,
@@ -203,7 +208,7 @@ impl Host {
             (view, damage),
             log.clone(),
             self.leader_checks.clone(),
-            acked,
+            (acked, space),
         );
         let receiver = ReplicaReceiver::new(
             raft,
@@ -261,7 +266,9 @@ impl Host {
         let ended = self.lock().remove(&(group, replica));
         self.inbox.remove(group, replica);
         if let Some(ended) = &ended {
-            write_now(ended.raft()).await;
+            if !ended.log.stop.has_stopped() {
+                write_now(ended.raft()).await;
+            }
             if let Err(error) = ended.raft().shutdown().await {
                 tracing::warn!(group, replica, %error, "a replica did not stop cleanly");
             }
@@ -281,21 +288,11 @@ impl Host {
         Ok(self.places.wipe(group, replica)?)
     }
 
-    /// The reason that all replicas have stopped by themselves, if they have: then it is the engine that failed, and
-    /// they work again only after it was opened anew.
-    pub fn failure(&self) -> Option<String> {
-        let groups = self.lock();
-        let stopped = groups.values().map(|group| group.progress().stopped);
-        let stopped: Option<Vec<String>> = stopped.collect();
-        stopped?.into_iter().next()
-    }
-
     /// Hands all leads over to other nodes, that of the group with the lowest number last, and stands for none from now on;
     /// how many are still here at the deadline.
     pub fn give_up_leads(&self, deadline: Instant) -> BoxFuture<'_, usize> {
         Box::pin(async move {
             let groups = self.groups();
-            self.is_leaving.store(true, Ordering::Relaxed);
             groups.iter().for_each(Group::stand_aside);
             let mut kept = 0;
             for group in groups.iter().rev().filter(|group| group.leadership().here) {
@@ -303,11 +300,6 @@ impl Host {
             }
             kept
         })
-    }
-
-    /// Whether [`Host::give_up_leads`] was called.
-    pub fn is_leaving(&self) -> bool {
-        self.is_leaving.load(Ordering::Relaxed)
     }
 
     /// Stops all replicas and makes what they wrote durable.
@@ -349,6 +341,7 @@ impl Host {
             }
             let groups = self.groups();
             gauge(&groups, self.doubts.count());
+            self.announce_restarts();
             self.write_marks(groups).await;
         }
     }

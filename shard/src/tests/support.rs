@@ -248,7 +248,6 @@ impl Cluster {
         let shard = Shard::start(ShardParts {
             node: NodeId(node),
             host: host.clone(),
-            engine: Arc::new(engine.clone()),
             revisions: Arc::new(self.oracle.clone()),
             others: self.reach.clone(),
             activations: Arc::new(Begun(self.begun.clone())),

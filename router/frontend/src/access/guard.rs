@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use caucus_accounts::{Access, Duty};
 use caucus_api::placement::operate::Operation;
-use caucus_api::placement::{Load, Operated, Reported};
+use caucus_api::placement::{HealthSummary, Load, Operated, Reported};
 use caucus_api::shard::{self, Reply, Span, Sparing, Txn, Write};
 use caucus_api::{Failure, RequestBody, WriteAction};
 use caucus_client::PlacementError;
@@ -342,7 +342,7 @@ impl Frontend {
         self.shared.router.node_readiness(deadline).await
     }
 
-    pub(crate) async fn health(&self, deadline: Instant) -> caucus_api::placement::HealthSummary {
+    pub(crate) async fn health(&self, deadline: Instant) -> HealthSummary {
         self.shared.router.health(deadline).await
     }
 

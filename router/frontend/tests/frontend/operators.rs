@@ -45,12 +45,14 @@ async fn probes() {
     assert_eq!(client.get("/healthz").await.status, 200);
     assert_eq!(&client.get("/metrics").await.body[..], b"caucus_test 1\n");
     let groups = support::GROUPS as usize;
-    door.groups.fail(vec![Some(Failure::NoSpace); groups]);
+    door.groups
+        .fail(vec![Some(Failure::NoSpace(Default::default())); groups]);
     let ready = client.get("/readyz").await;
     assert_eq!(ready.status, 503);
     assert_eq!(ready.json()["groups"].as_array().unwrap().len(), groups);
     // The outage of one group does not take the node out of service.
-    door.groups.fail([Some(Failure::NoSpace)]);
+    door.groups
+        .fail([Some(Failure::NoSpace(Default::default()))]);
     let ready = client.get("/readyz").await;
     assert_eq!(
         (ready.status.as_u16(), ready.json()["ready"].clone()),

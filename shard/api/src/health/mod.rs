@@ -113,7 +113,7 @@ pub struct Problem {
 pub enum Access {
     /// None: the group has no quorum, or its leader cannot be reached.
     Unavailable,
-    /// Reads only: the leader's disk is full.
+    /// Reads only: no quorum has enough disk space.
     ReadOnly,
     /// Reads and writes.
     ReadWrite,

@@ -81,12 +81,14 @@ impl View<'_> {
         if !about.low_space {
             return None;
         }
-        let led = self.led_with(node.id, Access::ReadOnly);
-        let (status, effect) = match led.is_empty() {
+        let groups = self.groups().filter(|g| g.replica_on(node.id).is_some());
+        let read_only = groups.filter(|group| self.access(group) == Access::ReadOnly);
+        let read_only: Vec<u32> = read_only.map(|group| group.id.0).collect();
+        let (status, effect) = match read_only.is_empty() {
             true => (Status::Degraded, String::new()),
             false => (
                 Status::Unavailable,
-                format!(": writes to {} fail", listed("group", led)),
+                format!(": writes to {} fail", listed("group", read_only)),
             ),
         };
         let (number, free_mib) = (node.id, about.free_bytes >> 20);
@@ -148,7 +150,11 @@ impl View<'_> {
 
     fn unreachable(&self, node: &Node, groups: Vec<u32>) -> Problem {
         let (number, groups) = (node.id, listed("group", groups));
-        let led = self.led_with(node.id, Access::Unavailable);
+        let is_lost = |group: &&Group| {
+            let is_led = self.leader(group).is_some_and(|(l, _)| l.node == node.id);
+            is_led && self.access(group) == Access::Unavailable
+        };
+        let led: Vec<u32> = self.groups().filter(is_lost).map(|g| g.id.0).collect();
         let (status, effect) = match led.is_empty() {
             true => (Status::Degraded, String::new()),
             false => (

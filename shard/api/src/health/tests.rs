@@ -225,8 +225,11 @@ fn a_group_needs_a_reachable_leader_with_a_quorum_and_space() {
             Access::Unavailable,
         ),
         (
-            "the leader's disk is full",
-            |r| r.about(1).low_space = true,
+            "no quorum has space",
+            |r| {
+                (r.about(2).low_space, r.about(3).low_space) = (true, true);
+                r.contact(1).no_space = true;
+            },
             Access::ReadOnly,
         ),
         (

@@ -130,9 +130,9 @@ impl<'a> View<'a> {
         let leader = self
             .leader(group)
             .filter(|_| group.id != GroupId::PLACEMENT);
-        match leader.map(|(leader, _)| leader.node) {
-            Some(node) if self.cut_off.contains(&node) => Access::Unavailable,
-            Some(node) if self.about(node).is_some_and(|about| about.low_space) => Access::ReadOnly,
+        match leader {
+            Some((leader, _)) if self.cut_off.contains(&leader.node) => Access::Unavailable,
+            Some((_, contact)) if contact.no_space => Access::ReadOnly,
             Some(_) | None => Access::ReadWrite,
         }
     }
@@ -146,15 +146,6 @@ impl<'a> View<'a> {
         let leads = |replica| self.contact(group, replica).is_some_and(|c| c.leads);
         let following = voters(group).filter(|voter| self.may_follow(group, voter));
         following.count() >= quorum(voters(group).count()) && !group.replicas.iter().any(leads)
-    }
-
-    /// The groups that a node leads and that serve only these requests.
-    pub(super) fn led_with(&self, node: NodeId, access: Access) -> Vec<u32> {
-        let is_led = |group: &'a Group| self.leader(group).is_some_and(|(l, _)| l.node == node);
-        let groups = self
-            .groups()
-            .filter(|g| is_led(g) && self.access(g) == access);
-        groups.map(|group| group.id.0).collect()
     }
 
     /// Whether a replica follows a leader, or nothing says otherwise.
