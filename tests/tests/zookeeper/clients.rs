@@ -8,7 +8,7 @@ use caucus_tests::{Cluster, Options, parts, say_skipped};
 use crate::{address, real};
 
 const RECIPES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/java/Recipes.java");
-const PYTHON: &str = "/usr/bin/python3";
+pub(crate) const PYTHON: &str = "/usr/bin/python3";
 
 /// What kazoo's users do.
 const PROGRAM: &str = r#"
@@ -72,7 +72,7 @@ fn programs_work_as_with_zookeeper() {
     );
 }
 
-fn java(jars: &str) -> Command {
+pub(crate) fn java(jars: &str) -> Command {
     let mut command = Command::new("java");
     command.args(["-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", jars]);
     command

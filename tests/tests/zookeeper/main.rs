@@ -3,6 +3,7 @@
 mod bad_input;
 mod calls;
 mod clients;
+mod idle;
 mod import;
 mod kafka;
 mod real;

@@ -1,7 +1,11 @@
-//! Keeps the sessions alive that this node hears from.
+//! Renews the leases of the sessions that are connected to this node.
 //!
-//! A client believes in its session as long as it is answered. So a connection is closed before its lease can be over: when the
-//! lease's home hasn't confirmed it for two thirds of its life.
+//! A session must outlive its client's last message by the session timeout, even if this node fails right after responding.
+//! A renewal therefore covers only the messages that arrive within [`MARGIN`]; a later message renews the lease before it is
+//! processed. Busy sessions never wait for that, because a background task renews them in batches.
+//!
+//! A client trusts its session as long as it gets responses. If renewals fail, the connection is closed a third of the
+//! timeout before the lease can expire.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -9,10 +13,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use tokio::time::{Instant, interval};
+use tokio::time::{Instant, interval, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::session::Session;
+use super::session::{MARGIN, Session};
 use super::tree::Tree;
 
 /// Between two rounds.
@@ -29,7 +33,9 @@ pub(super) struct Sessions {
 struct Kept {
     from: SocketAddr,
     connection: u64,
-    life: Duration,
+    /// The time without a confirmed renewal after which an active connection is closed.
+    unconfirmed_max: Duration,
+    /// A message has arrived since the last renewal.
     heard: Arc<AtomicBool>,
     /// When the last call began that found it alive.
     confirmed: Instant,
@@ -42,15 +48,34 @@ pub(super) struct Place {
     session: u64,
     connection: u64,
     heard: Arc<AtomicBool>,
+    /// A message that arrives before this time needs no renewal of its own.
+    covered_until: Instant,
+    /// The longest time that a message waits for a renewal; well below the time that a client waits for a ping response.
+    delay_max: Duration,
 }
 
 impl Place {
-    /// The client has given a sign of life.
-    pub(super) fn hear(&self) {
-        // Not written as long as it is known.
-        if !self.heard.load(Ordering::Relaxed) {
-            self.heard.store(true, Ordering::Relaxed);
+    /// Records a message of the client. Returns when the lease covers the message, or after a bounded delay.
+    pub(super) async fn hear(&mut self) {
+        let now = Instant::now();
+        if now >= self.covered_until
+            && let Some(confirmed) = self.tree.sessions.confirmed(self.session)
+        {
+            self.covered_until = confirmed + MARGIN;
         }
+        if now < self.covered_until {
+            // Reading first avoids a write to shared memory for each message.
+            if !self.heard.load(Ordering::Relaxed) {
+                self.heard.store(true, Ordering::Relaxed);
+            }
+            return;
+        }
+        // Also if the renewal fails: the background task retries, and further messages do not wait.
+        self.covered_until = now + MARGIN;
+        let (tree, session) = (self.tree.clone(), self.session);
+        // A separate task completes the renewal even if the connection ends.
+        let renewal = tokio::spawn(async move { tree.renew(&[session], now).await });
+        _ = timeout(self.delay_max, renewal).await;
     }
 }
 
@@ -67,6 +92,11 @@ impl Drop for Place {
 impl Sessions {
     fn lock(&self) -> MutexGuard<'_, HashMap<u64, Kept>> {
         self.open.lock().expect("no panic under this lock")
+    }
+
+    /// When the last confirmed renewal of a session began.
+    fn confirmed(&self, session: u64) -> Option<Instant> {
+        self.lock().get(&session).map(|kept| kept.confirmed)
     }
 
     /// Where the clients are whose sessions have a connection here.
@@ -87,9 +117,9 @@ impl Tree {
         let kept = Kept {
             from,
             connection,
-            life: session.life,
+            unconfirmed_max: session.ttl.saturating_sub(session.life / 3),
             heard: heard.clone(),
-            confirmed: Instant::now(),
+            confirmed: session.renewed,
             cut,
         };
         let before = self.sessions.lock().insert(session.id, kept);
@@ -101,6 +131,8 @@ impl Tree {
             session: session.id,
             connection,
             heard,
+            covered_until: session.renewed + MARGIN,
+            delay_max: ROUND.min(session.life / 6),
         }
     }
 
@@ -110,36 +142,40 @@ impl Tree {
         loop {
             rounds.tick().await;
             let now = Instant::now();
-            let due = self.due(now);
-            for some in due.chunks(TOGETHER_MAX) {
-                let deadline = now + 2 * ROUND;
-                let frontend = self.frontend.itself();
-                match frontend.keep_all_alive(some.to_vec(), deadline).await {
-                    Ok(found) => self.confirm(&found, now),
-                    Err(error) => {
-                        tracing::debug!(%error, "sessions aren't kept alive yet");
-                        self.hear_again(some);
-                    }
-                }
+            for some in self.due().chunks(TOGETHER_MAX) {
+                self.renew(some, now).await;
             }
             self.cut_doubtful(Instant::now());
         }
     }
 
-    /// Those that have given a sign of life, and weren't confirmed just before.
-    fn due(&self, now: Instant) -> Vec<u64> {
+    /// The sessions with a message since their last renewal.
+    fn due(&self) -> Vec<u64> {
         let open = self.sessions.lock();
-        let due = open.iter().filter(|(_, kept)| {
-            now - kept.confirmed >= kept.life / 4 && kept.heard.swap(false, Ordering::Relaxed)
-        });
+        let due = open
+            .iter()
+            .filter(|(_, kept)| kept.heard.swap(false, Ordering::Relaxed));
         due.map(|(id, _)| *id).collect()
+    }
+
+    /// Renews leases; after a failure the next round tries again.
+    async fn renew(&self, sessions: &[u64], now: Instant) {
+        let frontend = self.frontend.itself();
+        let deadline = now + 2 * ROUND;
+        match frontend.keep_all_alive(sessions.to_vec(), deadline).await {
+            Ok(found) => self.confirm(&found, now),
+            Err(error) => {
+                tracing::debug!(%error, "session renewal failed; retrying");
+                self.hear_again(sessions);
+            }
+        }
     }
 
     fn confirm(&self, found: &[(u64, Option<Duration>)], asked: Instant) {
         let mut open = self.sessions.lock();
         for (id, life) in found {
             match (open.get_mut(id), life) {
-                (Some(kept), Some(_)) => kept.confirmed = asked,
+                (Some(kept), Some(_)) => kept.confirmed = kept.confirmed.max(asked),
                 // Its client comes back, and hears that it is over.
                 (Some(kept), None) => kept.cut.cancel(),
                 (None, _) => {}
@@ -155,9 +191,10 @@ impl Tree {
 
     fn cut_doubtful(&self, now: Instant) {
         let open = self.sessions.lock();
-        let in_doubt = open
-            .values()
-            .filter(|kept| now - kept.confirmed > kept.life * 2 / 3);
+        // A silent client keeps its connection for the whole timeout.
+        let in_doubt = open.values().filter(|kept| {
+            kept.heard.load(Ordering::Relaxed) && now - kept.confirmed > kept.unconfirmed_max
+        });
         in_doubt.for_each(|kept| kept.cut.cancel());
     }
 }

@@ -130,6 +130,8 @@ impl Talk {
             if !self.take_requests()? {
                 return self.flush(life).await;
             }
+            // Flush before waiting: the output holds the results of the last turn and the ping responses.
+            self.flush(life).await?;
             if self.run.is_none()
                 && let Some(run) = pipeline::next(&mut self.queue)
             {
@@ -158,14 +160,13 @@ impl Talk {
                         return Ok(());
                     }
                     heard = Instant::now();
-                    self.place.hear();
+                    self.place.hear().await;
                 }
                 Turn::Silent if heard.elapsed() >= life => {
                     return Err(Failure::Cut("the client is silent".to_owned()));
                 }
                 Turn::Silent => silence.as_mut().reset(heard + life),
             }
-            self.flush(life).await?;
         }
     }
 

@@ -80,7 +80,7 @@ async fn session(asked: &ConnectRequest, tree: &Tree) -> Result<Option<Session>,
         0 => tree.open(life, deadline).await.map(Some),
         id => {
             let secret = asked.password.clone().unwrap_or_default();
-            tree.attach(id, secret, deadline).await
+            tree.attach(id, secret, life, deadline).await
         }
     }
 }

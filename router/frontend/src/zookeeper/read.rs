@@ -176,8 +176,9 @@ impl Client {
         self.may(&node.znode, permission::READ)?;
         match request {
             Request::Exists(_) => Ok(Answer::Stat(node.stat())),
-            Request::GetData(_) => {
-                let data = (!node.znode.is_null).then(|| node.record.value.clone());
+            Request::GetData(read) => {
+                let is_null = node.znode.is_null && !is_built_in_empty(&read.path, &node.znode);
+                let data = (!is_null).then(|| node.record.value.clone());
                 Ok(Answer::Data(data, node.stat()))
             }
             _ => Err(Code::BadArguments),
@@ -315,6 +316,12 @@ fn named(path: &str) -> Result<&str, Code> {
         path if path.starts_with('/') && !path.ends_with('/') => Ok(path),
         _ => Err(Code::NoNode),
     }
+}
+
+/// Whether a built-in znode has zero bytes of data, as in ZooKeeper, although it is stored as null. Curator's
+/// `EnsembleTracker` throws on null. The stored form cannot change, because replicas of all releases must create the same tree.
+fn is_built_in_empty(path: &str, znode: &Znode) -> bool {
+    path == "/zookeeper/config" || (path == "/zookeeper/quota" && znode.version == 0)
 }
 
 fn parted(record: Option<Record>) -> Option<(Znode, Record)> {

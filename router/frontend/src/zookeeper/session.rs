@@ -14,6 +14,9 @@ use super::tree::Tree;
 
 const SECRET_BYTES: usize = 16;
 
+/// A session's lease outlasts the session timeout by this much, so one renewal covers all messages within the margin.
+pub(super) const MARGIN: Duration = Duration::from_secs(2);
+
 /// A session, and the connection that speaks for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Session {
@@ -21,8 +24,12 @@ pub(super) struct Session {
     pub(super) id: u64,
     /// The revision since when this connection speaks for it.
     pub(super) attach: u64,
-    /// Its life without a sign of life.
+    /// The negotiated session timeout.
     pub(super) life: Duration,
+    /// The TTL of the lease: the timeout plus [`MARGIN`], or only the timeout if an earlier release created the session.
+    pub(super) ttl: Duration,
+    /// When the request began that granted or renewed the lease for this connection.
+    pub(super) renewed: Instant,
     pub(super) secret: Bytes,
 }
 
@@ -47,8 +54,9 @@ impl Tree {
         let secret = Bytes::copy_from_slice(&secret);
         loop {
             let id = frontend.draw_beside(&self.root, None, deadline).await?;
+            let (ttl, renewed) = (life + MARGIN, Instant::now());
             let grant = LeaseStep {
-                ttl_s: life.as_secs(),
+                ttl_s: ttl.as_secs(),
                 secret: secret.clone(),
                 ..lease_step(LeaseStepKind::Grant, id)
             };
@@ -60,6 +68,8 @@ impl Tree {
                         id,
                         attach: done.revision,
                         life,
+                        ttl,
+                        renewed,
                         secret,
                     });
                 }
@@ -75,12 +85,14 @@ impl Tree {
         &self,
         id: u64,
         secret: Bytes,
+        requested: Duration,
         deadline: Instant,
     ) -> Result<Option<Session>, Failure> {
         let frontend = self.frontend.itself();
         // First: it mustn't end between the two.
-        let life = match frontend.keep_alive(id, deadline).await {
-            Ok(life) => life,
+        let renewed = Instant::now();
+        let ttl = match frontend.keep_alive(id, deadline).await {
+            Ok(ttl) => ttl,
             Err(LeaseError::NotFound) => return Ok(None),
             Err(error) => return Err(error.into()),
         };
@@ -94,11 +106,23 @@ impl Tree {
             None => Ok(Some(Session {
                 id,
                 attach: done.revision,
-                life,
+                life: resumed_timeout(requested, ttl),
+                ttl,
+                renewed,
                 secret,
             })),
             Some(ProblemKind::LeaseNotFound) => Ok(None),
             Some(problem) => Err(Failure::Cut(format!("no session: {problem:?}"))),
         }
+    }
+}
+
+/// The timeout of a resumed session. A lease keeps its TTL, so a client cannot negotiate another timeout.
+fn resumed_timeout(requested: Duration, ttl: Duration) -> Duration {
+    // Earlier releases granted the lease without a margin.
+    if requested == ttl || ttl <= MARGIN {
+        ttl
+    } else {
+        ttl - MARGIN
     }
 }
