@@ -15,7 +15,9 @@ const RESET: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 const GOAWAY: u8 = 7;
+const WINDOW_UPDATE: u8 = 8;
 const CONTINUATION: u8 = 9;
+const ACK: u8 = 1;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
@@ -55,10 +57,44 @@ impl Http2 {
     }
 
     fn send(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
-        let length = (payload.len() as u32).to_be_bytes();
-        let head = [&length[1..], &[kind, flags], &stream.to_be_bytes()].concat();
-        let frame = [&head[..], payload].concat();
+        let frame = frame(kind, flags, stream, payload);
         self.stream.write_all(&frame).expect("it is read");
+    }
+
+    /// Starts a gRPC call and sends each message in a frame of its own, all in one write. Returns the stream.
+    pub(super) fn call(&mut self, method: &str, messages: impl Iterator<Item = Vec<u8>>) -> u32 {
+        let stream = self.next;
+        self.next += 2;
+        // The server's stream window applies once its settings are acknowledged.
+        let mut out = frame(SETTINGS, ACK, 0, &[]);
+        out.extend(frame(HEADERS, END_HEADERS, stream, &grpc_headers(method)));
+        for receiver in [0, stream] {
+            let increment = (1u32 << 30).to_be_bytes();
+            out.extend(frame(WINDOW_UPDATE, 0, receiver, &increment));
+        }
+        for message in messages {
+            let message = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
+            out.extend(frame(DATA, 0, stream, &message));
+        }
+        self.stream.write_all(&out).expect("it is read");
+        stream
+    }
+
+    /// Starts gRPC calls and cancels each at once, all in one write.
+    pub(super) fn cancel_calls(&mut self, method: &str, count: usize) {
+        const CANCEL: u32 = 8;
+        let mut out = Vec::new();
+        for _ in 0..count {
+            out.extend(frame(
+                HEADERS,
+                END_HEADERS,
+                self.next,
+                &grpc_headers(method),
+            ));
+            out.extend(frame(RESET, 0, self.next, &CANCEL.to_be_bytes()));
+            self.next += 2;
+        }
+        self.stream.write_all(&out).expect("it is read");
     }
 
     /// Sends `GET` with this `:authority`, as it is to be written in HPACK; its stream.
@@ -114,6 +150,22 @@ impl Http2 {
             }
         }
     }
+}
+
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    let length = (payload.len() as u32).to_be_bytes();
+    [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+}
+
+fn grpc_headers(method: &str) -> Vec<u8> {
+    // `:method: POST`, `:scheme: http`, and literals for `:path`, `:authority` and `content-type`.
+    let mut block = vec![0x83, 0x86, 0x04];
+    block.extend(text(method.as_bytes()));
+    block.push(0x01);
+    block.extend(text(b"127.0.0.1"));
+    block.extend([0x0f, 0x10]);
+    block.extend(text(b"application/grpc"));
+    block
 }
 
 fn end(error: &io::Error) -> Told {

@@ -20,6 +20,55 @@ fn http2_is_used_to_its_limits() {
     let cluster = Cluster::start(Options::nodes(1));
     an_authority_may_be_anything(&cluster);
     long_keys_are_listed_in_pages(&cluster);
+    a_burst_of_keepalives_is_answered(&cluster);
+    a_burst_of_cancelled_calls_keeps_the_connection(&cluster);
+}
+
+/// A connection that has received the server's settings.
+fn established(cluster: &Cluster) -> Http2 {
+    let mut http2 = Http2::open(&cluster.address(1));
+    let stream = http2.get("/healthz", &authority(b"127.0.0.1"));
+    assert_eq!(http2.next(), Told::Answer(stream, true));
+    assert!(matches!(http2.next(), Told::Body(_)));
+    http2
+}
+
+/// etcd's Go client sends all keepalives that are due in one loop, a frame for each.
+fn a_burst_of_keepalives_is_answered(cluster: &Cluster) {
+    const KEEPALIVES: usize = 10_000;
+    let mut http2 = established(cluster);
+    // Each `LeaseKeepAliveRequest` names another lease, in a varint of three bytes.
+    let request = |n: usize| vec![0x08, n as u8 | 0x80, (n >> 7) as u8 | 0x80, 1];
+    let stream = http2.call(
+        "/etcdserverpb.Lease/LeaseKeepAlive",
+        (0..KEEPALIVES).map(request),
+    );
+    assert_eq!(http2.next(), Told::Answer(stream, true));
+    let (mut received, mut responses) = (Vec::new(), 0);
+    while responses < KEEPALIVES {
+        match http2.next() {
+            Told::Body(piece) => received.extend(piece),
+            other => panic!("{other:?} after {responses} responses"),
+        }
+        // A flag, four bytes of length, and a message of less than 256 bytes.
+        while received.len() >= 5 && received.len() >= 5 + usize::from(received[4]) {
+            received.drain(..5 + usize::from(received[4]));
+            responses += 1;
+        }
+    }
+}
+
+/// A node that resumes after a pause reads calls together with the resets that their deadlines caused.
+fn a_burst_of_cancelled_calls_keeps_the_connection(cluster: &Cluster) {
+    let mut http2 = established(cluster);
+    http2.cancel_calls("/etcdserverpb.KV/Range", 2000);
+    let stream = http2.get("/healthz", &authority(b"127.0.0.1"));
+    loop {
+        match http2.next() {
+            Told::Answer(answered, true) if answered == stream => break,
+            other => assert_ne!(other, Told::End),
+        }
+    }
 }
 
 /// As gRPC's libraries let their users name anything.

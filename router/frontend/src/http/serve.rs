@@ -39,6 +39,10 @@ const ASKED_AFTER: Duration = Duration::from_secs(60);
 /// ... and then so often, nine times.
 const ASKED_AGAIN: Duration = Duration::from_secs(10);
 
+/// The HTTP/2 connection window. h2 closes a connection whose unread small DATA frames exceed a budget of half this window,
+/// at up to 256 bytes a frame. With this size the 1 MiB window of a stream throttles a burst of lease keepalives first.
+const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
+
 /// Gives what `/metrics` answers.
 pub type MetricsText = Arc<dyn Fn() -> String + Send + Sync>;
 
@@ -161,6 +165,11 @@ fn builder(options: &HttpOptions) -> Builder<TokioExecutor> {
         .http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(options.streams_max)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        // All calls of a client can time out during one pause of this node. By default h2 closes the connection after 20
+        // such resets, and after 1,024 stream errors in the connection's lifetime, such as late data for a refused call.
+        .max_pending_accept_reset_streams(options.streams_max as usize)
+        .max_local_error_reset_streams(options.streams_max as usize)
         // The longest key, each byte of it escaped, twice: itself and in a cursor.
         .max_header_list_size(wire::HEADERS_BYTES_MAX)
         .keep_alive_interval(options.header_read_timeout);
