@@ -28,6 +28,8 @@ pub(super) struct Asked {
     sent: Sent,
     pending: Pending,
     asked: Instant,
+    /// The response, if it arrived before that of the previous request.
+    early: Option<Heard>,
 }
 
 /// A reason for a question to have no answer.
@@ -84,6 +86,7 @@ impl Router {
                 sent,
                 pending,
                 asked,
+                early: None,
             }),
             Err((sent, error)) => Err(self.watch_error(group, sent.as_ref(), &error)),
         }
@@ -91,6 +94,9 @@ impl Router {
 
     /// Waits for the answer to a question.
     pub(super) async fn heard(&self, asked: &mut Asked) -> Result<Heard, WatchError> {
+        if let Some(heard) = asked.early.take() {
+            return Ok(heard);
+        }
         let deadline = asked.asked + WAIT + SLACK;
         let answer = timeout_at(deadline, &mut asked.pending).await;
         let group = asked.sent.group;
@@ -109,6 +115,15 @@ impl Router {
             }
             Some(_) | None => Err(failed(&AttemptError::NoAnswer)),
         }
+    }
+
+    /// Waits for a request to fail. A successful response is kept for [`heard`](Self::heard).
+    pub(super) async fn failure(&self, asked: &mut Asked) -> WatchError {
+        match self.heard(asked).await {
+            Ok(heard) => asked.early = Some(heard),
+            Err(error) => return error,
+        }
+        std::future::pending().await
     }
 
     /// Reads what happened to keys of a group after a revision; all up to `through` is known to be

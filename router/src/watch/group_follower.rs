@@ -153,7 +153,7 @@ impl GroupFollower {
                     // The follower may be there already.
                     self.tell_reached();
                 }
-                heard = next(router.as_ref(), self.asked.front_mut()) => {
+                heard = next(router.as_ref(), &mut self.asked) => {
                     let turn = self.asked.pop_front().map_or(0, |(turn, _)| turn);
                     self.hear(turn, heard);
                 }
@@ -218,9 +218,7 @@ impl GroupFollower {
         if !self.in_session {
             return self.begin(router);
         }
-        let reach = self.reaching.last().map(|(revision, _)| *revision);
-        let reach = reach.filter(|reach| Some(*reach) > self.position);
-        let reach = reach.unwrap_or(0);
+        let reach = self.reach();
         let has_news = self.group_watches.has_untold() || reach > self.asked_reach;
         match self.asked.len() {
             0 => {}
@@ -233,6 +231,13 @@ impl GroupFollower {
         follow.reach = reach;
         self.telling_all = follow.partial;
         self.send(router, follow);
+    }
+
+    /// The highest revision above the position that a group watch waits for, or 0.
+    fn reach(&self) -> u64 {
+        let reach = self.reaching.last().map(|(revision, _)| *revision);
+        let reach = reach.filter(|reach| Some(*reach) > self.position);
+        reach.unwrap_or(0)
     }
 
     /// Begins a session with the leader, which is told all that is watched, from the position on. Without one
@@ -252,6 +257,10 @@ impl GroupFollower {
         follow.now = self.position.is_none();
         follow.after = self.position.unwrap_or(0);
         follow.partial = follow.now || self.group_watches.has_untold();
+        // The leader holds a complete request open, so it must name the revision that watches are waiting for.
+        if !follow.partial {
+            follow.reach = self.reach();
+        }
         self.telling_all = follow.partial && !follow.now;
         self.send(router, follow);
     }
@@ -449,13 +458,20 @@ fn end_moved(gone: Vec<(GroupWatchSpec, bool)>, position: u64) {
     }
 }
 
-/// The answer to the question that was asked first.
+/// The response to the first request, or the failure of either. A leader that refuses the second request, for example
+/// because a vnode is moving, keeps the first one open until its wait time ends.
 async fn next(
     router: Option<&Router>,
-    asked: Option<&mut (u64, Asked)>,
+    asked: &mut VecDeque<(u64, Asked)>,
 ) -> Result<Heard, WatchError> {
-    match (router, asked) {
-        (Some(router), Some((_, asked))) => router.heard(asked).await,
+    let mut asked = asked.iter_mut().map(|(_, asked)| asked);
+    match (router, asked.next(), asked.next()) {
+        (Some(router), Some(first), None) => router.heard(first).await,
+        (Some(router), Some(first), Some(second)) => tokio::select! {
+            biased;
+            heard = router.heard(first) => heard,
+            error = router.failure(second) => Err(error),
+        },
         _ => std::future::pending().await,
     }
 }

@@ -2,6 +2,7 @@
 //! long that takes.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::shard::{self, Followed, Listed, Record, Reply, Request, SessionProgress};
@@ -35,6 +36,10 @@ struct Played {
     is_earlier: bool,
     open: Option<(u64, ReplyTo)>,
     questions: usize,
+    /// The next request is refused as moved, and the open one stays open.
+    refuses_next: bool,
+    /// The `reach` of the last request.
+    reach: u64,
 }
 
 fn answer(call: u64, reply: ReplyTo, body: ReplyBody) {
@@ -76,6 +81,11 @@ impl Groups for Leader {
         let body = match request.body.expect("a question") {
             RequestBody::Follow(follow) => {
                 played.questions += 1;
+                played.reach = follow.reach;
+                if std::mem::take(&mut played.refuses_next) {
+                    let moved = ReplyBody::Error(Failure::Moved { epoch: 0 }.into());
+                    return answer(request.call, reply, moved);
+                }
                 if let Some((call, before)) = played.open.take() {
                     answer(call, before, played.followed(u64::MAX));
                 }
@@ -216,4 +226,22 @@ async fn a_leader_of_an_earlier_release_says_where_a_watch_may_begin() {
     assert_eq!(next(&mut watches).await, Err(compacted));
     open(&mut watches, 1, 6, true).await;
     assert_eq!(next(&mut watches).await, Ok(vec![9]));
+}
+
+/// While a vnode moves, a leader refuses a request and keeps the previous one open.
+#[tokio::test(start_paused = true)]
+async fn a_refused_request_does_not_wait_for_the_open_one() {
+    let (mut watches, leader) = play(past());
+    open(&mut watches, 1, 5, true).await;
+    assert_eq!(next(&mut watches).await, Ok(vec![5, 9]));
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    leader.0.lock().unwrap().refuses_next = true;
+    watches.reach(1, Revision(12));
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    let played = leader.0.lock().unwrap();
+    assert_eq!(
+        played.questions, 4,
+        "the refused request, and a new session"
+    );
+    assert_eq!(played.reach, 12, "the new session asks for the revision");
 }
