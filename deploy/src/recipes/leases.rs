@@ -5,12 +5,16 @@ use std::time::Duration;
 use caucus_sdk::encoded;
 use hyper::Method;
 use serde::Deserialize;
+use serde_json::value::RawValue;
+use tokio::time::{Instant, sleep};
 
 use super::request::{Query, Request, Target};
-use crate::endpoints::Ask;
 use crate::fatal::Fatal;
 use crate::json::Object;
 use crate::output::{Form, print_bytes};
+
+/// The pause after a keepalive has failed at all endpoints.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// What to do with leases.
 #[derive(Debug, clap::Subcommand)]
@@ -105,9 +109,20 @@ struct Kept {
 
 async fn keep_alive(lease: &str, once: bool, target: &Target) -> Result<(), Fatal> {
     let endpoints = target.cluster.connect()?;
-    let ask = Ask::new(Method::POST, format!("{}/keepalive", at(lease))).repeatable();
+    // The TTL is unknown until the first response.
+    let mut ttl = Duration::from_secs(1);
+    let mut expiry = Instant::now();
     loop {
-        let kept = endpoints.send_for_text(&ask).await?;
+        let sent = Instant::now();
+        let kept = match endpoints.keep_alive(lease, ttl).await {
+            Ok(kept) => kept,
+            Err(error) if error.is_retryable() && Instant::now() < expiry => {
+                sleep(RETRY_PAUSE).await;
+                continue;
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let kept: Box<RawValue> = serde_json::from_slice(&kept).map_err(Fatal::failed)?;
         match (once, target.output) {
             (false, Form::Yaml) => print_bytes(Form::Yaml.message(&kept).as_bytes())?,
             (_, form) => form.print(&kept)?,
@@ -116,6 +131,8 @@ async fn keep_alive(lease: &str, once: bool, target: &Target) -> Result<(), Fata
             return Ok(());
         }
         let kept: Kept = serde_json::from_str(kept.get()).map_err(Fatal::failed)?;
-        tokio::time::sleep(Duration::from_secs(kept.ttl.max(1)) / 3).await;
+        ttl = Duration::from_secs(kept.ttl.max(1));
+        expiry = sent + ttl;
+        sleep(ttl / 3).await;
     }
 }

@@ -135,7 +135,7 @@ impl Client {
         let body = json!({ "ttl": ttl.as_secs().max(1) });
         let ask = Ask::new(Method::POST, "/v1/leases".to_owned()).body(body.to_string());
         let granted = self.endpoints.send_for_json(&ask).await?;
-        Ok(Lease::begin(self.clone(), &granted, sent))
+        Lease::begin(self.clone(), &granted, sent).await
     }
 
     /// A lock by its name, to be acquired.
@@ -181,12 +181,16 @@ impl Client {
     ) -> Result<Value, Error> {
         let until = tokio::time::Instant::now() + wait;
         loop {
-            let left = until.saturating_duration_since(tokio::time::Instant::now());
-            match self.once(ask(left).wait(left)).await {
-                Err(error) if error.code() == Some("session_expired") && !left.is_zero() => {
+            let left = || until.saturating_duration_since(tokio::time::Instant::now());
+            let may_wait = !left().is_zero();
+            // Each request that replaces an abandoned one needs a new idempotency key. A frozen node that resumes removes
+            // the queue entry of its disconnected client; with the same key that entry would be the lock that is now held.
+            let request = || self.named(ask(left()).wait(left()));
+            match self.endpoints.send_each(request).await {
+                Err(error) if error.code() == Some("session_expired") && may_wait => {
                     tokio::time::sleep(PLACE_PAUSE).await;
                 }
-                answer => return answer,
+                answer => return self.endpoints.read(&answer?),
             }
         }
     }

@@ -6,6 +6,7 @@ use hyper::Method;
 use serde::Serialize;
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
+use tokio::time::Instant;
 
 use crate::endpoints::{Ask, Error};
 use crate::{Client, Lease, encoded};
@@ -85,8 +86,9 @@ impl Campaign {
             let ask = Ask::new(Method::POST, format!("{}/campaign", self.path));
             ask.body(written(&body).get().to_owned())
         };
+        let sent = Instant::now();
         let elected = self.client.turn(self.wait, ask).await?;
-        match Lease::begin_after_wait(self.client.clone(), &elected).await {
+        match Lease::begin(self.client.clone(), &elected, sent).await {
             Ok(lease) => Ok(Leadership {
                 lease,
                 client: self.client,

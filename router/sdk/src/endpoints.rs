@@ -1,5 +1,8 @@
 //! A cluster as its clients see it: a list of endpoints, any of which answers.
 
+mod failover;
+
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -10,7 +13,7 @@ use caucus_tls::{ClientFiles, root_cause, trusting_nobody};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
-use hyper::{Method, Request, Response, StatusCode, Uri};
+use hyper::{Method, Request, Response, StatusCode};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -19,6 +22,10 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use serde_json::value::RawValue;
+use tokio::time::timeout;
+
+use crate::address::{Address, User};
+use crate::liveness::{HttpClient, Liveness};
 
 /// An answer larger than this isn't one of Caucus.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
@@ -26,10 +33,30 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 /// A longer text isn't shown.
 const LINE_BYTES_MAX: usize = 200;
 
+/// The reason for leaving an endpoint that fails its probes.
+pub(crate) const UNRESPONSIVE: &str = "the node is not responding";
+
 /// An endpoint that can't be one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct BadEndpoint(String);
+#[error("{message}")]
+pub struct BadEndpoint {
+    message: String,
+    is_tls: bool,
+}
+
+impl BadEndpoint {
+    fn address(message: impl Into<String>) -> BadEndpoint {
+        BadEndpoint {
+            message: message.into(),
+            is_tls: false,
+        }
+    }
+
+    /// Whether the cause is a certificate, key or CA file, and not an address.
+    pub fn is_tls(&self) -> bool {
+        self.is_tls
+    }
+}
 
 /// A header whose value can't be one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -166,8 +193,11 @@ pub fn authorization(user: &str, password: &str) -> HeaderValue {
 /// The endpoints of a cluster, and which of them is in use.
 #[derive(Debug)]
 pub struct Endpoints {
-    client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    client: HttpClient,
     bases: Vec<String>,
+    liveness: Arc<Liveness>,
+    /// The credentials in the URLs.
+    url_user: Option<User>,
     current: AtomicUsize,
     timeout: Duration,
     /// What shows who asks, if somebody has to.
@@ -176,7 +206,8 @@ pub struct Endpoints {
 
 impl Endpoints {
     /// Ready to send; nothing is connected yet. `timeout`: of one request. Spaces around an endpoint don't matter, and
-    /// empty ones are left out: a list from a configuration may end in a comma.
+    /// empty ones are left out: a list from a configuration may end in a comma. Credentials in a URL
+    /// (`http://USER:PASSWORD@HOST:PORT`) apply to all endpoints.
     pub fn new(bases: &[String], timeout: Duration) -> Result<Endpoints, BadEndpoint> {
         Endpoints::with_tls(bases, timeout, &ClientFiles::default())
     }
@@ -188,21 +219,34 @@ impl Endpoints {
         files: &ClientFiles,
     ) -> Result<Endpoints, BadEndpoint> {
         let bases = bases.iter().map(|base| base.trim());
-        let bases = bases.filter(|base| !base.is_empty()).map(normal);
-        let bases = bases.collect::<Result<Vec<_>, _>>()?;
-        if bases.is_empty() {
+        let addresses = bases.filter(|base| !base.is_empty()).map(Address::parse);
+        let addresses = addresses.collect::<Result<Vec<_>, _>>();
+        let addresses = addresses.map_err(BadEndpoint::address)?;
+        if addresses.is_empty() {
             let wanted = "no endpoint is given; one is http://HOST:PORT";
-            return Err(BadEndpoint(wanted.to_owned()));
+            return Err(BadEndpoint::address(wanted));
         }
+        let mut users = addresses.iter().filter_map(|address| address.user.as_ref());
+        let url_user = users.next().cloned();
+        if users.any(|user| Some(user) != url_user.as_ref()) {
+            return Err(BadEndpoint::address(
+                "the URLs contain different credentials",
+            ));
+        }
+        let bases: Vec<String> = addresses.into_iter().map(|address| address.base).collect();
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .build(connector(&bases, files)?);
+        let header =
+            |user: &User| authorization(&user.name, user.password.as_deref().unwrap_or(""));
         Ok(Endpoints {
+            liveness: Arc::new(Liveness::new(client.clone(), &bases)),
             client,
             bases,
             current: AtomicUsize::new(0),
             timeout,
-            authorization: None,
+            authorization: url_user.as_ref().map(header),
+            url_user,
         })
     }
 
@@ -214,6 +258,12 @@ impl Endpoints {
             authorization,
             ..self
         }
+    }
+
+    /// The user name and password in the URLs, if any.
+    pub fn url_credentials(&self) -> Option<(&str, Option<&str>)> {
+        let user = self.url_user.as_ref()?;
+        Some((&user.name, user.password.as_deref()))
     }
 
     /// Their number.
@@ -228,24 +278,6 @@ impl Endpoints {
         self.attempt(index, &ask).await.is_ok()
     }
 
-    /// Asks the endpoint in use, and the others in turn if it can't be reached. Only a request that
-    /// changes nothing, or never left, is sent again.
-    pub async fn send(&self, ask: &Ask) -> Result<Bytes, Error> {
-        let mut attempts = self.bases.len();
-        loop {
-            attempts -= 1;
-            let index = self.in_use();
-            match self.attempt(index, ask).await {
-                Err(Error::NoAnswer { unsent, .. })
-                    if attempts > 0 && (unsent || ask.is_repeatable()) =>
-                {
-                    self.leave(index);
-                }
-                outcome => return outcome,
-            }
-        }
-    }
-
     /// The endpoint in use.
     pub fn in_use(&self) -> usize {
         self.current.load(Ordering::Relaxed)
@@ -253,9 +285,16 @@ impl Endpoints {
 
     /// Goes on to the next endpoint, unless somebody else did so already.
     pub fn leave(&self, index: usize) {
-        let next = (index + 1) % self.bases.len();
+        self.switch(index, (index + 1) % self.bases.len());
+    }
+
+    fn switch(&self, from: usize, to: usize) {
         let (done, failed) = (Ordering::Relaxed, Ordering::Relaxed);
-        let _ = self.current.compare_exchange(index, next, done, failed);
+        let _ = self.current.compare_exchange(from, to, done, failed);
+    }
+
+    pub(crate) fn liveness(&self) -> &Arc<Liveness> {
+        &self.liveness
     }
 
     /// An endpoint as it is written.
@@ -273,11 +312,16 @@ impl Endpoints {
 
     /// Asks one endpoint once.
     pub async fn attempt(&self, index: usize, ask: &Ask) -> Result<Bytes, Error> {
-        let exchange = async {
-            let answer = self.begin(index, ask).await?;
-            self.whole(index, answer.into_body()).await
-        };
-        self.in_time(index, ask, exchange).await
+        self.in_time(index, ask, self.exchange(index, ask)).await
+    }
+
+    async fn exchange(&self, index: usize, ask: &Ask) -> Result<Bytes, Error> {
+        let answer = self.begin(index, ask).await?;
+        self.whole(index, answer.into_body()).await
+    }
+
+    fn unresponsive(&self, index: usize, unsent: bool) -> Error {
+        self.no_answer(index, UNRESPONSIVE.to_owned(), unsent)
     }
 
     /// Asks the endpoint in use, once, for an answer that is read as it comes.
@@ -287,8 +331,19 @@ impl Endpoints {
 
     /// The same with what stands before it.
     pub async fn open(&self, ask: &Ask) -> Result<Response<Incoming>, Error> {
-        let index = self.in_use();
-        self.in_time(index, ask, self.begin(index, ask)).await
+        self.open_at(self.in_use(), ask).await
+    }
+
+    pub(crate) async fn open_at(
+        &self,
+        index: usize,
+        ask: &Ask,
+    ) -> Result<Response<Incoming>, Error> {
+        tokio::select! {
+            biased;
+            outcome = self.in_time(index, ask, self.begin(index, ask)) => outcome,
+            () = self.liveness.failure(index), if ask.is_repeatable() => Err(self.unresponsive(index, false)),
+        }
     }
 
     async fn in_time<T>(
@@ -298,7 +353,7 @@ impl Endpoints {
         exchange: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         let limit = self.timeout + ask.wait;
-        match tokio::time::timeout(limit, exchange).await {
+        match timeout(limit, exchange).await {
             Ok(outcome) => outcome,
             Err(_) => {
                 let reason = format!("no answer in {limit:?}");
@@ -324,6 +379,7 @@ impl Endpoints {
             let unsent = error.is_connect();
             self.no_answer(index, root_cause(&error), unsent)
         })?;
+        self.liveness.record(index);
         if answer.status().is_success() {
             return Ok(answer);
         }
@@ -349,7 +405,7 @@ impl Endpoints {
         self.read(&self.send(ask).await?)
     }
 
-    fn read<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, Error> {
+    pub(crate) fn read<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, Error> {
         let body = if body.is_empty() { b"null" } else { body };
         serde_json::from_slice(body).map_err(|error| {
             let reason = format!("the answer is no JSON: {error}");
@@ -389,7 +445,10 @@ fn connector(
         true => files.config(),
         false => trusting_nobody(),
     };
-    let config = config.map_err(|error| BadEndpoint(error.to_string()))?;
+    let config = config.map_err(|error| BadEndpoint {
+        message: error.to_string(),
+        is_tls: true,
+    })?;
     let mut plain = HttpConnector::new();
     plain.enforce_http(false);
     Ok(HttpsConnectorBuilder::new()
@@ -399,24 +458,13 @@ fn connector(
         .wrap_connector(plain))
 }
 
-fn normal(base: &str) -> Result<String, BadEndpoint> {
-    let full = match base.contains("://") {
-        true => base.trim_end_matches('/').to_owned(),
-        false => format!("http://{}", base.trim_end_matches('/')),
-    };
-    let uri: Option<Uri> = full.parse().ok();
-    let uri = uri.filter(|uri| uri.host().is_some() && uri.path() == "/");
-    match uri.as_ref().and_then(Uri::scheme_str) {
-        Some("http" | "https") => Ok(full),
-        Some(_) | None => Err(BadEndpoint(format!(
-            "`{base}` is not http://HOST:PORT or https://HOST:PORT"
-        ))),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn normal(base: &str) -> Result<String, String> {
+        Address::parse(base).map(|address| address.base)
+    }
 
     #[test]
     fn endpoints_are_normalised() {

@@ -27,28 +27,27 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// Keeps alive what was granted with an answer to a request that was sent then.
-    pub(crate) fn begin(client: Client, granted: &Value, sent: Instant) -> Lease {
+    /// Keeps a granted lease alive. `sent`: when the request for it was sent.
+    pub(crate) async fn begin(
+        client: Client,
+        granted: &Value,
+        mut sent: Instant,
+    ) -> Result<Lease, Error> {
         let id: Arc<str> = granted["lease"].as_str().unwrap_or_default().into();
         let ttl = Duration::from_secs(granted["ttl"].as_u64().unwrap_or(1));
+        // After a wait or a failover little of the TTL is known to remain, so a keepalive comes first.
+        if sent.elapsed() > ttl / 3 {
+            sent = Instant::now();
+            client.endpoints().keep_alive(&id, ttl).await?;
+        }
         let (told, until) = watch::channel(sent + ttl);
         let keeper = tokio::spawn(keep_alive(client.clone(), id.clone(), ttl, told));
-        Lease {
+        Ok(Lease {
             client,
             id,
             until,
             keeper: keeper.abort_handle(),
-        }
-    }
-
-    /// The same of what was waited for: when it was granted isn't known here, so a sign of life comes first.
-    pub(crate) async fn begin_after_wait(client: Client, granted: &Value) -> Result<Lease, Error> {
-        let id = granted["lease"].as_str().unwrap_or_default();
-        let sent = Instant::now();
-        let path = format!("/v1/leases/{id}/keepalive");
-        let ask = Ask::new(Method::POST, path).repeatable();
-        client.endpoints().send(&ask).await?;
-        Ok(Lease::begin(client, granted, sent))
+        })
     }
 
     /// Its id, as the API writes it.
@@ -96,19 +95,14 @@ impl Drop for Lease {
 }
 
 async fn keep_alive(client: Client, id: Arc<str>, ttl: Duration, told: watch::Sender<Instant>) {
-    let ask = Ask::new(Method::POST, format!("/v1/leases/{id}/keepalive")).repeatable();
     loop {
         let until = *told.borrow();
         sleep_until(until - ttl * 2 / 3).await;
         let next = loop {
             let sent = Instant::now();
-            match timeout_at(until, client.endpoints().send(&ask)).await {
+            match timeout_at(until, client.endpoints().keep_alive(&id, ttl)).await {
                 Ok(Ok(_)) => break sent + ttl,
-                Ok(Err(error)) if error.is_retryable() => {
-                    let endpoints = client.endpoints();
-                    endpoints.leave(endpoints.in_use());
-                    sleep(AGAIN_AFTER).await;
-                }
+                Ok(Err(error)) if error.is_retryable() => sleep(AGAIN_AFTER).await,
                 // It is over, here and there.
                 Ok(Err(_)) => {
                     told.send_replace(Instant::now());

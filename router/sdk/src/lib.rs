@@ -17,8 +17,9 @@
 //! # async fn work(_: u64) {}
 //! ```
 //!
-//! It speaks `/v1` over HTTP. A request that no node answers goes to the next one, if doing it twice does no harm: reads,
-//! and writes that carry an idempotency key. Time counts from when a sign of life was *sent*, so a guard says that
+//! The client uses `/v1` over HTTP. It fails over from an endpoint that refuses connections, and within a few seconds from one
+//! that is frozen or unreachable. A request that was already sent is repeated only if that is safe: reads, and writes that
+//! carry an idempotency key. Time counts from when a sign of life was *sent*, so a guard says that
 //! it is lost before anybody else can hold it, as long as the clocks run alike.
 //!
 //! Addresses that begin with `https://` are asked through TLS, and must show a certificate that this machine trusts;
@@ -28,11 +29,13 @@
 //! value has to stay as it is written there is a second way: [`Client::put_bytes`] and [`Client::get_bytes`],
 //! [`Campaign::value_as_written`], [`Watch::next_line`], [`Client::once_for_text`].
 
+mod address;
 mod client;
 mod election;
 mod endpoints;
 mod lease;
 mod lines;
+mod liveness;
 mod lock;
 mod watch;
 

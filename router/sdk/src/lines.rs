@@ -1,25 +1,40 @@
 //! Streams of messages, a line of JSON each.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
 
 use http_body_util::BodyExt as _;
 use hyper::Method;
 use hyper::body::Incoming;
 use hyper::header::{ACCEPT, HeaderName};
 use serde_json::Value;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
 
-use crate::endpoints::{Ask, Endpoints, Error};
+use crate::endpoints::{Ask, Endpoints, Error, UNRESPONSIVE};
+use crate::liveness::Liveness;
+
+/// A node sends a heartbeat every 15 s on a quiet stream. A stream that misses three has lost its connection.
+const SILENCE_MAX: Duration = Duration::from_secs(45);
 
 /// A message larger than this isn't one of Caucus.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
-/// A stream of lines of JSON, as they come.
+/// A stream of lines of JSON, as they come. The stream fails if its node stops responding.
 #[derive(Debug)]
 pub struct Lines {
     body: Incoming,
     endpoint: String,
     revision: Option<u64>,
     messages: Messages,
+    /// The position of the endpoint in the list.
+    index: usize,
+    liveness: Arc<Liveness>,
+    /// One task, which ends when the endpoint is unresponsive. It keeps probing while the reader is busy elsewhere.
+    monitor: JoinSet<()>,
+    /// When data last arrived.
+    received: Instant,
 }
 
 impl Lines {
@@ -29,7 +44,16 @@ impl Lines {
         path: &str,
         last: Option<u64>,
     ) -> Result<Lines, Error> {
-        let endpoint = endpoints.base(endpoints.in_use()).to_owned();
+        Lines::open_at(endpoints, endpoints.in_use(), path, last).await
+    }
+
+    pub(crate) async fn open_at(
+        endpoints: &Endpoints,
+        index: usize,
+        path: &str,
+        last: Option<u64>,
+    ) -> Result<Lines, Error> {
+        let endpoint = endpoints.base(index).to_owned();
         let mut ask = Ask::new(Method::GET, path.to_owned());
         let headers = [
             (ACCEPT, Some("application/x-ndjson".to_owned())),
@@ -47,10 +71,16 @@ impl Lines {
                 })?;
             }
         }
-        let answer = endpoints.open(&ask).await?;
+        let answer = endpoints.open_at(index, &ask).await?;
         let revision = answer.headers().get("caucus-revision");
         let revision = revision.and_then(|revision| revision.to_str().ok()?.parse().ok());
+        let (liveness, mut monitor) = (endpoints.liveness().clone(), JoinSet::new());
+        monitor.spawn(async move { liveness.failure(index).await });
         Ok(Lines {
+            index,
+            liveness: endpoints.liveness().clone(),
+            monitor,
+            received: Instant::now(),
             revision,
             body: answer.into_body(),
             endpoint,
@@ -81,10 +111,20 @@ impl Lines {
             if let Some(line) = self.messages.whole.pop_front() {
                 return Ok(Some(line));
             }
-            let Some(frame) = self.body.frame().await else {
+            let frame = tokio::select! {
+                biased;
+                frame = self.body.frame() => frame,
+                _ = self.monitor.join_next() => return Err(self.cut(UNRESPONSIVE.to_owned())),
+                () = sleep_until(self.received + SILENCE_MAX) => {
+                    return Err(self.cut(format!("no heartbeat in {SILENCE_MAX:?}")));
+                }
+            };
+            let Some(frame) = frame else {
                 return Ok(None);
             };
             let frame = frame.map_err(|error| self.cut(error.to_string()))?;
+            self.received = Instant::now();
+            self.liveness.record(self.index);
             let Ok(data) = frame.into_data() else {
                 continue;
             };

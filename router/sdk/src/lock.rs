@@ -83,12 +83,7 @@ impl LockRequest {
             Ask::new(Method::POST, format!("{path}/acquire")).body(body.to_string())
         };
         let held = self.client.turn(self.wait, ask).await?;
-        let client = self.client.clone();
-        let lease = match self.wait.is_zero() {
-            true => Ok(Lease::begin(client, &held, sent)),
-            false => Lease::begin_after_wait(client, &held).await,
-        };
-        match lease {
+        match Lease::begin(self.client.clone(), &held, sent).await {
             Ok(lease) => Ok(Lock {
                 lease,
                 client: self.client,

@@ -22,6 +22,8 @@ pub struct Watch {
     /// The revision up to which all was told.
     last: Option<u64>,
     lines: Option<Lines>,
+    /// The endpoint of the last attempt.
+    endpoint: usize,
 }
 
 impl Watch {
@@ -32,6 +34,7 @@ impl Watch {
             path: format!("/v1/watch?prefix={}&progress={PROGRESS_S}", encoded(prefix)),
             last: from.map(|from| from.saturating_sub(1)),
             lines: None,
+            endpoint: 0,
         }
     }
 
@@ -52,10 +55,8 @@ impl Watch {
             match self.attempt().await {
                 Ok(Some(message)) => return Ok(message),
                 Ok(None) => {}
-                Err(error) if error.is_retryable() => {
-                    let endpoints = self.client.endpoints();
-                    endpoints.leave(endpoints.in_use());
-                }
+                // Another request of this client may have failed over already.
+                Err(error) if error.is_retryable() => self.client.endpoints().leave(self.endpoint),
                 Err(error) => return Err(error),
             }
             self.lines = None;
@@ -70,9 +71,13 @@ impl Watch {
             None => {
                 // So that it is known where to go on, also if nothing happens before it is cut.
                 if self.last.is_none() {
+                    self.endpoint = self.client.endpoints().in_use();
                     self.last = Some(self.now().await?);
                 }
-                let opened = Lines::open(self.client.endpoints(), &self.path, self.last).await?;
+                let endpoints = self.client.endpoints();
+                self.endpoint = endpoints.in_use();
+                let opened =
+                    Lines::open_at(endpoints, self.endpoint, &self.path, self.last).await?;
                 self.lines.insert(opened)
             }
         };

@@ -1,0 +1,70 @@
+//! Endpoint URLs.
+
+use hyper::Uri;
+use percent_encoding::percent_decode_str;
+
+/// A parsed endpoint.
+pub(crate) struct Address {
+    /// `SCHEME://HOST:PORT`, without credentials, so that errors can show it.
+    pub(crate) base: String,
+    pub(crate) user: Option<User>,
+}
+
+/// The credentials in a URL.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct User {
+    pub(crate) name: String,
+    pub(crate) password: Option<String>,
+}
+
+impl std::fmt::Debug for User {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut user = f.debug_struct("User");
+        user.field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+impl Address {
+    /// Parses `[SCHEME://][USER[:PASSWORD]@]HOST:PORT`. An error never contains the credentials.
+    pub(crate) fn parse(given: &str) -> Result<Address, String> {
+        let (scheme, rest) = given.split_once("://").unwrap_or(("http", given));
+        let (user, host) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let base = format!("{scheme}://{}", host.trim_end_matches('/'));
+        let uri: Option<Uri> = base.parse().ok();
+        let uri = uri.filter(|uri| uri.host().is_some() && uri.path() == "/");
+        if !matches!(
+            uri.as_ref().and_then(Uri::scheme_str),
+            Some("http" | "https")
+        ) {
+            let shown = if user.is_empty() { given } else { &base };
+            return Err(format!(
+                "`{shown}` is not http://HOST:PORT or https://HOST:PORT"
+            ));
+        }
+        if user.is_empty() {
+            return Ok(Address { base, user: None });
+        }
+        match User::parse(user) {
+            None => Err(format!(
+                "the user name and password in the URL of {base} must be percent-encoded UTF-8"
+            )),
+            user => Ok(Address { base, user }),
+        }
+    }
+}
+
+impl User {
+    fn parse(text: &str) -> Option<User> {
+        // Each of these ends the host of a URL, so the `@` may be part of a path.
+        if text.contains(['/', '?', '#']) {
+            return None;
+        }
+        let decode = |text| Some(percent_decode_str(text).decode_utf8().ok()?.into_owned());
+        let (name, password) = match text.split_once(':') {
+            Some((name, password)) => (name, Some(decode(password)?)),
+            None => (text, None),
+        };
+        let name = decode(name)?;
+        Some(User { name, password })
+    }
+}

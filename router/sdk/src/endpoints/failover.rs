@@ -1,0 +1,118 @@
+//! Requests that fail over between endpoints.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use hyper::Method;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Ask, Endpoints, Error};
+
+/// The longest wait for a keepalive response before the next endpoint is tried as well.
+const HEDGE_DELAY_MAX: Duration = Duration::from_secs(1);
+
+/// The result of sending a request to one endpoint.
+enum Attempt {
+    /// The endpoint responded, or the connection failed.
+    Ended(Result<Bytes, Error>),
+    /// The client stopped waiting.
+    Abandoned(Error),
+}
+
+impl Endpoints {
+    /// Sends a request to the endpoint in use, and fails over to the others in turn if that one is down, frozen or
+    /// unreachable. A request that was already sent is repeated only if it is a read or [repeatable](Ask::repeatable).
+    pub async fn send(&self, ask: &Ask) -> Result<Bytes, Error> {
+        self.send_each(|| ask.clone()).await
+    }
+
+    /// Like [`send`](Self::send). `request` is called again after each attempt that an endpoint may still be executing.
+    pub(crate) async fn send_each(&self, request: impl Fn() -> Ask) -> Result<Bytes, Error> {
+        let mut ask = request();
+        let (started, limit) = (Instant::now(), self.timeout + ask.wait);
+        let mut attempts = self.bases.len();
+        loop {
+            let index = self.in_use();
+            let (error, is_abandoned) = match self.monitored_attempt(index, &ask).await {
+                Attempt::Ended(Err(error @ Error::NoAnswer { .. })) => (error, false),
+                Attempt::Ended(outcome) => return outcome,
+                Attempt::Abandoned(error) => (error, true),
+            };
+            self.leave(index);
+            // A long wait can outlast more failovers than there are endpoints.
+            if !is_abandoned || started.elapsed() >= limit {
+                attempts -= 1;
+            }
+            let is_unsent = matches!(error, Error::NoAnswer { unsent: true, .. });
+            if attempts == 0 || !(is_unsent || ask.is_repeatable()) {
+                return Err(error);
+            }
+            if is_abandoned {
+                ask = request();
+            }
+        }
+    }
+
+    /// Sends a request to one endpoint, and gives up early if that endpoint is unresponsive.
+    async fn monitored_attempt(&self, index: usize, ask: &Ask) -> Attempt {
+        let limit = self.timeout + ask.wait;
+        let timed_out = |limit: Duration, unsent| {
+            self.no_answer(index, format!("no answer in {limit:?}"), unsent)
+        };
+        let started = Instant::now();
+        // A frozen node executes a buffered write when it resumes, so a write is only sent to a node that responds.
+        if ask.method != Method::GET {
+            match timeout(self.timeout, self.liveness.is_unresponsive(index)).await {
+                Ok(false) => {}
+                Ok(true) => return Attempt::Abandoned(self.unresponsive(index, true)),
+                Err(_) => return Attempt::Ended(Err(timed_out(self.timeout, true))),
+            }
+        }
+        tokio::select! {
+            biased;
+            outcome = self.exchange(index, ask) => Attempt::Ended(outcome),
+            () = sleep(limit.saturating_sub(started.elapsed())) => Attempt::Abandoned(timed_out(limit, false)),
+            // Any other request has an unknown outcome once it is abandoned, so it gets all of its time.
+            () = self.liveness.failure(index), if ask.is_repeatable() => {
+                Attempt::Abandoned(self.unresponsive(index, false))
+            }
+        }
+    }
+
+    /// Sends a lease keepalive for a lease with this TTL. Whenever a fraction of the TTL passes without a response, the
+    /// keepalive also goes to the next endpoint; the first response counts, and its endpoint is used from then on.
+    pub async fn keep_alive(&self, lease: &str, ttl: Duration) -> Result<Bytes, Error> {
+        let path = format!("/v1/leases/{}/keepalive", crate::encoded(lease));
+        let ask = &Ask::new(Method::POST, path);
+        let attempt = |index| async move { (index, self.attempt(index, ask).await) };
+        let (first, count) = (self.in_use(), self.bases.len());
+        let mut untried = (1..count).map(|offset| (first + offset) % count);
+        let mut failed = VecDeque::new();
+        let mut open = FuturesUnordered::new();
+        open.push(attempt(first));
+        let (started, delay) = (Instant::now(), HEDGE_DELAY_MAX.min(ttl / 6));
+        loop {
+            let next = match timeout(delay, open.next()).await {
+                Ok(Some((index, Err(error)))) if error.is_retryable() => {
+                    failed.push_back(index);
+                    match untried.next() {
+                        None if open.is_empty() => return Err(error),
+                        next => next,
+                    }
+                }
+                Ok(Some((index, outcome))) => {
+                    self.switch(first, index);
+                    return outcome;
+                }
+                // A frozen endpoint must not delay the retry at one that has failed.
+                _ if started.elapsed() < self.timeout => {
+                    untried.next().or_else(|| failed.pop_front())
+                }
+                _ => untried.next(),
+            };
+            open.extend(next.map(attempt));
+        }
+    }
+}
