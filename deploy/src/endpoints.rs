@@ -1,22 +1,32 @@
 //! Addresses of the cluster, as the command line says them.
 
+mod sign_in;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
 pub(crate) use caucus_sdk::{Ask, Endpoints, Error, Problem};
 use caucus_sdk::{ClientFiles, Identity};
 
+pub(crate) use self::sign_in::SignIn;
 use crate::fatal::Fatal;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The environment variable of an option, unless it is set and empty: an empty variable counts as unset.
+pub(crate) fn variable(name: &'static str) -> Option<&'static str> {
+    let is_empty = std::env::var_os(name).is_some_and(|value| value.is_empty());
+    (!is_empty).then_some(name)
+}
+
 /// The addresses of the cluster.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Cluster {
-    /// Nodes of the cluster, `http://HOST:PORT`, separated by commas; any of them does, the others stand in for it.
+    /// Nodes of the cluster, `http://HOST:PORT`, separated by commas. The command fails over if a node is down or frozen.
     #[arg(
         long,
-        env = "CAUCUS_ENDPOINTS",
+        env = variable("CAUCUS_ENDPOINTS"),
+        hide_env_values = true,
         value_delimiter = ',',
         default_value = "http://127.0.0.1:7400",
         value_name = "URL"
@@ -36,50 +46,17 @@ pub(crate) struct Cluster {
     pub(crate) sign_in: SignIn,
 }
 
-/// Who asks, where rights are checked.
-#[derive(Debug, Clone, Default, clap::Args)]
-pub(crate) struct SignIn {
-    /// The user who asks, where rights are checked.
-    #[arg(long, env = "CAUCUS_USER", value_name = "NAME[:PASSWORD]")]
-    user: Option<String>,
-
-    /// The user's password, if it doesn't stand behind the name.
-    #[arg(
-        long,
-        env = "CAUCUS_PASSWORD",
-        value_name = "PASSWORD",
-        hide_env_values = true
-    )]
-    password: Option<String>,
-}
-
-impl SignIn {
-    /// The name and the password of who asks, if one is given.
-    pub(crate) fn credentials(&self) -> Result<Option<(&str, &str)>, Fatal> {
-        let Some(user) = self.user.as_deref().filter(|user| !user.is_empty()) else {
-            return Ok(None);
-        };
-        let pair = match &self.password {
-            Some(password) => Some((user, &**password)),
-            None => user.split_once(':'),
-        };
-        let missing =
-            || Fatal::setup("--user: a password is missing: NAME:PASSWORD, or --password");
-        pair.map(Some).ok_or_else(missing)
-    }
-}
-
 /// Files for endpoints that speak TLS.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct TlsArgs {
     /// For https: the authorities that may have signed the nodes' certificates [default: those that this machine trusts].
-    #[arg(long = "cacert", env = "CAUCUS_CACERT", value_name = "FILE")]
+    #[arg(long = "cacert", env = variable("CAUCUS_CACERT"), value_name = "FILE")]
     pub(crate) tls_ca: Option<PathBuf>,
 
     /// For https: the certificate to show to nodes that want one.
     #[arg(
         long = "cert",
-        env = "CAUCUS_CERT",
+        env = variable("CAUCUS_CERT"),
         value_name = "FILE",
         requires = "tls_key"
     )]
@@ -88,7 +65,7 @@ pub(crate) struct TlsArgs {
     /// For https: the private key of --cert.
     #[arg(
         long = "key",
-        env = "CAUCUS_KEY",
+        env = variable("CAUCUS_KEY"),
         value_name = "FILE",
         requires = "tls_cert"
     )]
@@ -117,8 +94,11 @@ impl Cluster {
     pub(crate) fn connect(&self) -> Result<Endpoints, Fatal> {
         let timeout = Duration::from_secs(self.timeout);
         let endpoints = connect(&self.endpoints, timeout, &self.tls.files())?;
-        Ok(match self.sign_in.credentials()? {
-            Some((user, password)) => endpoints.signed_in(user, password),
+        let credentials = self.sign_in.resolve(endpoints.url_credentials())?;
+        let credentials =
+            credentials.map(|(user, password)| (user.to_owned(), password.to_owned()));
+        Ok(match credentials {
+            Some((user, password)) => endpoints.signed_in(&user, &password),
             None => endpoints,
         })
     }
@@ -138,7 +118,11 @@ pub(crate) fn listed(endpoints: &[String]) -> Vec<String> {
 
 fn connect(bases: &[String], timeout: Duration, files: &ClientFiles) -> Result<Endpoints, Fatal> {
     let endpoints = Endpoints::with_tls(bases, timeout, files);
-    endpoints.map_err(|bad| Fatal::setup(format!("--endpoints: {bad}")))
+    // A TLS error names its file.
+    endpoints.map_err(|bad| match bad.is_tls() {
+        true => Fatal::setup(bad.to_string()),
+        false => Fatal::setup(format!("--endpoints: {bad}")),
+    })
 }
 
 /// The nodes of a development cluster.

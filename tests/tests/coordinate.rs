@@ -1,5 +1,10 @@
 //! The command line and the client library of what people coordinate with, by real processes.
 
+#[path = "coordinate/failover.rs"]
+mod failover;
+#[path = "coordinate/sign_in.rs"]
+mod sign_in;
+
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::time::Duration;
@@ -45,6 +50,7 @@ fn commands_coordinate() {
         a_command_that_does_not_start(&cluster),
         a_command_ends_with_its_holder(&cluster),
         a_command_that_leads(&cluster),
+        signals_are_handled_before_acquiring(&cluster),
     );
 }
 
@@ -226,6 +232,37 @@ fn a_command_that_leads(cluster: &Cluster) {
         "{}",
         leads.stderr()
     );
+}
+
+/// A process that dies between the grant and its signal handlers would leave the lock held until its TTL ends.
+fn signals_are_handled_before_acquiring(cluster: &Cluster) {
+    for (command, path) in [("lock", "/v1/locks/s"), ("elect", "/v1/elections/s")] {
+        let start = |name| {
+            let command = caucus(cluster, &[command, "s", "--ttl", "600"]);
+            Process::start(command, cluster.dir(), name)
+        };
+        let await_entries = |count: usize| {
+            wait_until("the length of the queue", LIMIT, || {
+                let queue = cluster.client(1).get(path).text();
+                queue.matches("\"lease\"").count() == count
+            });
+        };
+        let mut holder = start("holder");
+        wait_until("the grant", LIMIT, || !holder.stdout().is_empty());
+        let mut waiter = start("waiter");
+        await_entries(2);
+        let status = std::fs::read_to_string(format!("/proc/{}/status", waiter.pid()));
+        let status = status.expect("a running process");
+        let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:"));
+        let caught = u64::from_str_radix(caught.expect("a mask").trim(), 16).expect("hexadecimal");
+        assert_eq!(caught >> (Signal::TERM.as_raw() - 1) & 1, 1, "{command}");
+        waiter.signal(Signal::TERM);
+        assert_eq!(waiter.wait(LIMIT), None, "the signal ends the process");
+        await_entries(1);
+        holder.signal(Signal::TERM);
+        assert_eq!(holder.wait(LIMIT), Some(0), "{}", holder.stderr());
+        await_entries(0);
+    }
 }
 
 /// A holder that is stopped for longer than its time goes on believing that it holds; where its token is checked it is

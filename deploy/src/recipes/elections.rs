@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use caucus_sdk::encoded;
+use caucus_sdk::{Leadership, encoded};
 
-use super::held::{Ended, Held};
+use super::held::{Ended, Held, acquire};
 use super::request::{Request, Target};
 use crate::fatal::Fatal;
 use crate::json::value_of;
@@ -64,7 +64,7 @@ pub(super) async fn run(args: Args) -> Result<u8, Fatal> {
     let campaign = campaign
         .ttl(Duration::from_secs(args.ttl))
         .value_as_written(value_of(&args.value));
-    let leadership = campaign.lead().await?;
+    let (leadership, signals) = acquire(campaign.lead(), Leadership::resign).await?;
     let held = Held {
         name: "ELECTION",
         key: leadership.key(),
@@ -72,7 +72,7 @@ pub(super) async fn run(args: Args) -> Result<u8, Fatal> {
         lease: leadership.lease().id(),
     };
     let lost = leadership.lost();
-    match held.run(&args.command, &args.target, lost).await {
+    match held.run(&args.command, &args.target, signals, lost).await {
         Ok(Ended::Lost) => Err(Fatal::failed("leadership is lost")),
         Ok(Ended::Done(code)) => {
             leadership.resign().await?;

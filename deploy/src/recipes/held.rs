@@ -12,13 +12,17 @@ use rustix::process::{
 use serde_json::json;
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{self, SignalKind};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::request::Target;
+use crate::endpoints::Error;
 use crate::fatal::Fatal;
 
 /// A command that has to end gets so long to do it in good order.
 const GRACE: Duration = Duration::from_secs(5);
+
+/// After a signal, an acquisition that is in flight has this long to complete, so that it can be released.
+const ACQUIRE_GRACE: Duration = Duration::from_secs(1);
 
 /// The end of a command.
 pub(super) enum Ended {
@@ -43,6 +47,7 @@ impl Held<'_> {
         &self,
         command: &[String],
         target: &Target,
+        signals: Signals,
         lost: impl Future<Output = ()>,
     ) -> Result<Ended, Fatal> {
         let Held {
@@ -61,17 +66,49 @@ impl Held<'_> {
             (variable("TOKEN"), token.to_string()),
             (variable("LEASE"), (*lease).to_owned()),
         ];
-        run(command, &environment, lost).await
+        run(command, &environment, signals, lost).await
     }
+}
+
+/// Acquires a lock or a leadership. The signal handlers are installed first, so that no signal can end this process while
+/// it holds something. A signal during the acquisition releases whatever was granted, and then ends the process.
+pub(super) async fn acquire<T>(
+    acquisition: impl Future<Output = Result<T, Error>>,
+    release: impl AsyncFnOnce(T) -> Result<(), Error>,
+) -> Result<(T, Signals), Fatal> {
+    let mut signals = Signals::listen()?;
+    tokio::pin!(acquisition);
+    let signal = tokio::select! {
+        biased;
+        signal = signals.next() => signal,
+        acquired = &mut acquisition => return Ok((acquired?, signals)),
+    };
+    if let Ok(Ok(acquired)) = timeout(ACQUIRE_GRACE, acquisition).await {
+        release(acquired).await?;
+    }
+    terminate(signal)
+}
+
+/// Ends this process with the default action of a signal. A shell stops a loop only if its command ended this way.
+fn terminate(received: Signal) -> ! {
+    unsafe extern "C" {
+        fn signal(number: std::ffi::c_int, handler: usize) -> usize;
+    }
+    const SIG_DFL: usize = 0;
+    // SAFETY: restoring the default action of a valid signal has no preconditions.
+    unsafe { signal(received.as_raw(), SIG_DFL) };
+    _ = kill_process(getpid(), received);
+    // The first process of a container ignores signals that have no handler.
+    std::process::exit(128 + received.as_raw())
 }
 
 /// Runs a command, or waits to be told to end, until that or until `lost`.
 async fn run(
     command: &[String],
     environment: &[(String, String)],
+    mut signals: Signals,
     lost: impl Future<Output = ()>,
 ) -> Result<Ended, Fatal> {
-    let mut signals = Signals::listen()?;
     tokio::pin!(lost);
     let Some((program, arguments)) = command.split_first() else {
         return Ok(tokio::select! {
@@ -155,7 +192,7 @@ async fn end(child: &mut Child, mut signal: Signal, signals: &mut Signals) -> u8
 }
 
 /// Signals that tell this process to end.
-struct Signals {
+pub(super) struct Signals {
     term: unix::Signal,
     int: unix::Signal,
     hup: Option<unix::Signal>,

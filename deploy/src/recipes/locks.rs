@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use caucus_sdk::encoded;
+use caucus_sdk::{Lock, encoded};
 use hyper::Method;
 
-use super::held::{Ended, Held};
+use super::held::{Ended, Held, acquire};
 use super::request::{Request, Target};
 use crate::fatal::Fatal;
 
@@ -91,14 +91,15 @@ pub(super) async fn run(args: Args) -> Result<u8, Fatal> {
         (_, _, Some(permits)) => request.semaphore(permits),
         (_, _, None) => request,
     };
-    let lock = request.acquire().await?;
+    let (lock, signals) = acquire(request.acquire(), Lock::release).await?;
     let held = Held {
         name: "LOCK",
         key: lock.key(),
         token: lock.token(),
         lease: lock.lease().id(),
     };
-    match held.run(&args.command, &args.target, lock.lost()).await {
+    let lost = lock.lost();
+    match held.run(&args.command, &args.target, signals, lost).await {
         Ok(Ended::Lost) => Err(Fatal::failed("the lock is lost")),
         Ok(Ended::Done(code)) => {
             lock.release().await?;

@@ -1,0 +1,89 @@
+//! Credentials and TLS files, from options, URLs and the environment.
+
+use caucus_tests::process::{Finished, command, finish, run_at};
+use caucus_tests::{Cluster, Options};
+
+/// Runs a command with variables, which are `NAME=VALUE` without the prefix `CAUCUS_`.
+fn run_with(variables: &[&str], words: &str) -> Finished {
+    let mut command = command(words);
+    for variable in variables {
+        let (name, value) = variable.split_once('=').expect("NAME=VALUE");
+        command.env(format!("CAUCUS_{name}"), value);
+    }
+    finish(&mut command)
+}
+
+#[test]
+fn options_take_precedence_over_the_environment() {
+    let cluster = Cluster::start(Options::nodes(1));
+    for words in [
+        "user set root --roles root --new-password secret",
+        "role set app --readwrite /app/",
+        "user set ann --roles app --new-password=-p:w@",
+        "auth enable",
+    ] {
+        run_at(&cluster.endpoints(), words).succeeds();
+    }
+    let host = cluster.address(1);
+    let root = ["USER=root", "PASSWORD=secret"];
+    let cases: [(&[&str], &str, &str); 11] = [
+        (&root, "", "--user ann:-p:w@"),
+        (&root, "", "--user ann --password -p:w@"),
+        (&["PASSWORD="], "", "--user ann:-p:w@"),
+        (&["USER=ann:-p:w@", "PASSWORD="], "", ""),
+        (&["USER=ann:other"], "", "--password -p:w@"),
+        (&["USER=ann\n", "PASSWORD=-p:w@\r\n"], "", ""),
+        (&["USER=ann:-p:w@\n", "CACERT=", "CERT=", "KEY="], "", ""),
+        (&[], "ann:-p%3Aw%40@", ""),
+        (&root, "ann:-p:w@@", ""),
+        (&["PASSWORD=-p:w@"], "ann@", ""),
+        (&[], "root:secret@", "--user ann:-p:w@"),
+    ];
+    for (variables, user, options) in cases {
+        eprintln!("case: {variables:?} {user} {options}");
+        let words = format!("{options} --endpoints http://{user}{host} kv put /other 1");
+        // `root` would succeed, and wrong credentials give `not_signed_in`.
+        run_with(variables, &words).fails(1, &["permission_denied"]);
+    }
+    let get = format!("kv get /a --endpoints {host}");
+    run_with(&["USER=ann", "PASSWORD="], &get).fails(2, &["a password is missing"]);
+    let twice = format!("{get} --user ann:a --password b");
+    run_with(&[], &twice).fails(2, &["given twice"]);
+}
+
+#[test]
+fn help_and_errors_hide_credentials() {
+    let variables = [
+        "USER=root:s3cret",
+        "PASSWORD=s3cret",
+        "ENDPOINTS=http://root:s3cret@127.0.0.1:1",
+    ];
+    let help = run_with(&variables, "kv list --help").succeeds();
+    assert!(
+        help.contains("CAUCUS_USER") && !help.contains("s3cret"),
+        "{help}"
+    );
+    for (endpoints, message) in [
+        ("ftp://ann:s3cret@127.0.0.1:1", "is not http://HOST:PORT"),
+        ("http://ann:s3cret/@127.0.0.1:1", "percent-encoded"),
+        (
+            "ann:s3cret@127.0.0.1:1,bob:s3cret@127.0.0.1:1",
+            "different credentials",
+        ),
+    ] {
+        let refused = run_at(endpoints, "kv get /a");
+        refused.fails(2, &["--endpoints: ", message]);
+        assert!(!refused.stderr.contains("s3cret"), "{}", refused.stderr);
+    }
+}
+
+#[test]
+fn a_tls_file_error_names_the_file_and_not_the_endpoints() {
+    let refused = run_at("https://127.0.0.1:1", "kv get /a --cacert missing.crt");
+    refused.fails(2, &["missing.crt"]);
+    assert!(
+        !refused.stderr.contains("--endpoints"),
+        "{}",
+        refused.stderr
+    );
+}
