@@ -48,7 +48,12 @@ pub(crate) enum User {
         #[arg(long, value_delimiter = ',', value_name = "ROLE")]
         roles: Option<Vec<String>>,
         /// A new password. Others on this machine may see it: a file is better.
-        #[arg(long, value_name = "PASSWORD", conflicts_with = "new_password_from")]
+        #[arg(
+            long,
+            value_name = "PASSWORD",
+            conflicts_with = "new_password_from",
+            allow_hyphen_values = true
+        )]
         new_password: Option<String>,
         /// A file whose first line is the new password; `-`: standard input.
         #[arg(long, value_name = "FILE")]

@@ -32,7 +32,8 @@ pub(crate) struct Args {
     /// that the configuration names, or `http://127.0.0.1:7400`.
     #[arg(
         long,
-        env = "CAUCUS_ENDPOINTS",
+        env = crate::endpoints::variable("CAUCUS_ENDPOINTS"),
+        hide_env_values = true,
         value_delimiter = ',',
         value_name = "URL"
     )]

@@ -52,16 +52,6 @@ impl ClientFiles {
         config.resumption = Resumption::disabled();
         Ok(config)
     }
-
-    /// Checks that the files can be used, without loading the machine's CAs. `Err` names the file at fault.
-    pub fn check(&self) -> Result<(), Error> {
-        if let Some(ca) = &self.ca {
-            verifier::of_servers(ca, self.revoked.as_deref())?;
-        }
-        self.identity
-            .as_ref()
-            .map_or(Ok(()), |identity| identity.read().map(drop))
-    }
 }
 
 fn builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, Error> {

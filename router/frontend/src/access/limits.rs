@@ -281,7 +281,7 @@ impl Frontend {
         if let Some(used) = known {
             // The count comes too late for this write, and in time for the next ones.
             if used.until <= Instant::now() && meter.counting.try_lock().is_ok() {
-                let (frontend, quota) = (self.itself(), quota.clone());
+                let (frontend, quota) = (self.as_system(), quota.clone());
                 let deadline = Instant::now() + self.options().timeout_max;
                 tokio::spawn(async move { frontend.count(&meter, &quota, deadline).await });
             }

@@ -62,11 +62,6 @@ impl Frontend {
         }))
     }
 
-    /// See [`as_system`](Self::as_system).
-    pub(crate) fn itself(&self) -> Frontend {
-        self.as_system()
-    }
-
     /// The identity on whose behalf this handle acts.
     pub(crate) fn principal(&self) -> &Principal {
         &self.caller.principal

@@ -180,7 +180,7 @@ impl Client {
             },
             Request::Close => {
                 // Its nodes go with it, whoever may write them otherwise.
-                let frontend = self.tree.frontend.itself();
+                let frontend = self.tree.frontend.as_system();
                 match frontend.revoke(self.session.id, deadline).await {
                     Ok(()) | Err(LeaseError::NotFound) => {}
                     Err(error) => return Err(error.into()),

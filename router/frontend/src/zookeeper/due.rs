@@ -42,7 +42,7 @@ async fn look(tree: &Tree) -> Result<(), Failure> {
         keys_only: true,
         ..Listing::default()
     };
-    let frontend = tree.frontend.itself();
+    let frontend = tree.frontend.as_system();
     loop {
         let deadline = Instant::now() + frontend.options().timeout;
         let page = frontend.list(&listing, Revision(0), deadline).await?;
@@ -79,7 +79,7 @@ fn if_due(
             znode::key(&tree.root, &path),
             znode::directory(&tree.root, &path),
         );
-        let frontend = tree.frontend.itself();
+        let frontend = tree.frontend.as_system();
         let read = frontend.get_beside(key, below, Revision(0), deadline);
         let (read, beside) = read.await?;
         let Some(znode) = read.record.and_then(|record| record.znode) else {

@@ -67,7 +67,7 @@ impl Tree {
             return Err(Failure::Cut(TOO_OLD.to_owned()));
         }
         let top = znode::key(&self.root, b"/");
-        let frontend = self.frontend.itself();
+        let frontend = self.frontend.as_system();
         let there = frontend.get(top, true, Revision(0), deadline).await?;
         if there.record.is_some() {
             return Ok(());

@@ -83,7 +83,7 @@ async fn size(tree: &Tree) -> (u64, u64) {
         ..Listing::default()
     };
     let deadline = tree.deadline(tree.options.session_timeout_min);
-    let frontend = tree.frontend.itself();
+    let frontend = tree.frontend.as_system();
     let page = frontend.list(&listing, Revision(0), deadline).await;
     page.map_or((0, 0), |page| (page.count, page.bytes))
 }

@@ -220,7 +220,7 @@ fn errors_never_quote_a_private_key() {
             let (cert, key) = (cert.clone(), key.clone());
             let error = ca
                 .client(Some(Identity { cert, key }))
-                .check()
+                .config()
                 .unwrap_err()
                 .to_string();
             let is_described = error.contains(expected) || error.contains("truncated");
@@ -238,7 +238,7 @@ fn errors_never_quote_a_private_key() {
         key: pem.clone().into(),
         ..good
     };
-    let error = ca.client(Some(inline)).check().unwrap_err().to_string();
+    let error = ca.client(Some(inline)).config().unwrap_err().to_string();
     assert!(
         error.contains("PEM data") && !error.contains(&body[..20]),
         "{error}"
@@ -258,12 +258,12 @@ fn short_der_files_are_read_and_a_bad_file_is_named() {
         revoked: Some(crl.clone()),
         ..ca.client(Some(identity.clone()))
     };
-    files.check().unwrap();
+    files.config().unwrap();
 
     let cert = CertificateDer::from_pem_file(&identity.cert).unwrap();
     for (file, broken) in [(&identity.cert, &cert[..99]), (&crl, &list[..99])] {
         fs::write(file, broken).unwrap();
-        let error = files.check().unwrap_err().to_string();
+        let error = files.config().unwrap_err().to_string();
         assert!(
             error.starts_with(file.to_str().unwrap()) && error.contains("X.509"),
             "{error}"

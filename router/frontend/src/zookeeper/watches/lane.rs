@@ -36,7 +36,7 @@ pub(in super::super) struct Lane {
 impl Lane {
     pub(in super::super) fn new(frontend: &Frontend, root: Bytes) -> Lane {
         Lane {
-            frontend: frontend.itself(),
+            frontend: frontend.as_system(),
             root,
             table: Mutex::new(Table::new()),
             stands: AtomicBool::new(false),
