@@ -95,13 +95,19 @@ impl Cluster {
     pub(crate) fn connect(&self) -> Result<Endpoints, Fatal> {
         let timeout = Duration::from_secs(self.timeout);
         let endpoints = connect(&self.endpoints, timeout, &self.tls.files())?;
-        let credentials = self.sign_in.resolve(endpoints.url_credentials())?;
-        let credentials =
-            credentials.map(|(user, password)| (user.to_owned(), password.to_owned()));
-        Ok(match credentials {
+        Ok(match self.credentials(&endpoints)? {
             Some((user, password)) => endpoints.signed_in(&user, &password),
             None => endpoints,
         })
+    }
+
+    /// The user name and password from the options, the URLs of `endpoints` or the environment.
+    pub(crate) fn credentials(
+        &self,
+        endpoints: &Endpoints,
+    ) -> Result<Option<(String, String)>, Fatal> {
+        let credentials = self.sign_in.resolve(endpoints.url_credentials())?;
+        Ok(credentials.map(|(user, password)| (user.to_owned(), password.to_owned())))
     }
 
     /// The same for what keeps leases alive and holds locks.

@@ -115,7 +115,8 @@ impl Connection {
         self.read_answer(method)
     }
 
-    pub(crate) fn send(
+    /// Sends a request without reading the response.
+    pub fn send(
         &mut self,
         method: &str,
         target: &str,

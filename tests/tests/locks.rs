@@ -1,6 +1,6 @@
 //! Locks through the front door, by real processes that are killed.
 
-use caucus_tests::http::{Answer, Client};
+use caucus_tests::http::{Answer, Client, Connection};
 use caucus_tests::json::count;
 use caucus_tests::kv;
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
@@ -37,6 +37,7 @@ fn locks_of_all_kinds() {
         the_callers_lease(&mut client),
         readers_stay_readers(&mut client),
         the_same_request_again(&mut client),
+        a_retry_survives_the_abandoned_request(&cluster, &mut client),
         bad_input(&mut client),
     );
 }
@@ -244,6 +245,41 @@ fn the_same_request_again(client: &mut Client) {
     assert_eq!(other.problem_code(), "idempotency_key_reused");
     release(client, "i", &first).done();
     assert_eq!(ask(client, 30).problem_code(), "session_expired");
+}
+
+/// A client retries on another node with the same idempotency key. The first node notices the disconnect only afterwards.
+fn a_retry_survives_the_abandoned_request(cluster: &Cluster, client: &mut Client) {
+    let holder = acquire(client, "retry", &json!({"ttl": 30})).done();
+    let body = json!({"ttl": 30, "wait": 60});
+    let target = "/v1/locks/retry/acquire";
+    let headers = [
+        ("content-type", "application/json"),
+        ("idempotency-key", "retry"),
+    ];
+    let mut first = Connection::open(&cluster.address(2)).expect("a connection");
+    first
+        .send("POST", target, &headers, body.to_string().as_bytes())
+        .expect("the node reads");
+    let mut revisions = || {
+        let entries = kv::list(client, "/@lock/retry/");
+        entries
+            .iter()
+            .map(|entry| entry["revision"].clone())
+            .collect::<Vec<_>>()
+    };
+    let before = wait_for("the waiter", LIMIT, || {
+        Some(revisions()).filter(|all| all.len() == 2)
+    });
+    let mut other = cluster.client(3);
+    let retry = std::thread::spawn(move || other.send_as("retry", ("POST", target), &body));
+    wait_until("the retry to take the entry over", LIMIT, || {
+        revisions() != before
+    });
+    drop(first);
+    release(client, "retry", &holder).done();
+    let held = retry.join().expect("no panic").done();
+    assert_eq!(show(client, "retry")["holders"][0]["token"], held["token"]);
+    release(client, "retry", &held).done();
 }
 
 fn bad_input(client: &mut Client) {

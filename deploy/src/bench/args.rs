@@ -223,6 +223,11 @@ impl Args {
         if self.endpoints.is_empty() {
             return refuse("--endpoints names no server");
         }
+        if self.endpoints.iter().any(|endpoint| endpoint.contains('@')) {
+            return refuse(
+                "--endpoints: the benchmark takes credentials from --user, not from a URL",
+            );
+        }
         let counts = [
             self.clients,
             self.keys,

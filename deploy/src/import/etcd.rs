@@ -146,7 +146,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         Some(path) => State::resume(path, new)?,
         None => new,
     };
-    let target = Store::new(&args.cluster.endpoints, args.cluster.tls.files())?;
+    let target = Store::target(&args.cluster)?;
     if first.count == 0 && !args.prefix.is_empty() {
         let prefix = &args.prefix;
         eprintln!("warning: the source has no keys with the prefix `{prefix}`");

@@ -16,10 +16,11 @@ use futures::future::BoxFuture;
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use tonic::codegen::Service;
+use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Status};
+use tonic::{Code, Request, Status};
 
-use crate::endpoints::listed;
+use crate::endpoints::{Cluster, listed};
 use crate::fatal::Fatal;
 
 /// As large as etcd's own client takes.
@@ -40,6 +41,8 @@ pub(super) struct Refused {
 pub(super) struct Store {
     urls: Vec<String>,
     channels: Vec<Channel>,
+    /// The header that signs in to Caucus.
+    authorization: Option<AsciiMetadataValue>,
     /// The one in use.
     at: AtomicUsize,
 }
@@ -50,6 +53,11 @@ impl Store {
         let urls = listed(urls);
         if urls.is_empty() {
             return Err(Fatal::setup("no address is given; one is http://HOST:PORT"));
+        }
+        if urls.iter().any(|url| url.contains('@')) {
+            return Err(Fatal::setup(
+                "--from: credentials in a URL are not supported; use a client certificate or --snapshot",
+            ));
         }
         // Read only where they are wanted: a machine may trust nobody.
         let tls = match urls.iter().any(|url| url.starts_with("https://")) {
@@ -72,8 +80,29 @@ impl Store {
         Ok(Store {
             channels: urls.iter().map(channel).collect::<Result<_, Fatal>>()?,
             urls,
+            authorization: None,
             at: AtomicUsize::new(0),
         })
+    }
+
+    /// The cluster that receives the keys, with the user's credentials.
+    pub(super) fn target(cluster: &Cluster) -> Result<Store, Fatal> {
+        let endpoints = cluster.connect()?;
+        let urls = (0..endpoints.len()).map(|index| endpoints.base(index).to_owned());
+        let header = cluster.credentials(&endpoints)?;
+        let header = header.map(|(user, password)| caucus_sdk::authorization(&user, &password));
+        Ok(Store {
+            authorization: header.and_then(|header| header.as_bytes().try_into().ok()),
+            ..Store::new(&urls.collect::<Vec<_>>(), cluster.tls.files())?
+        })
+    }
+
+    fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        if let Some(header) = self.authorization.clone() {
+            request.metadata_mut().insert("authorization", header);
+        }
+        request
     }
 
     fn channel(&self, at: usize) -> Channel {
@@ -100,7 +129,7 @@ impl Store {
         for _ in 0..self.channels.len() {
             let at = self.at.load(Ordering::Relaxed);
             let mut client = self.client(at);
-            match client.range(request.clone()).await {
+            match client.range(self.request(request.clone())).await {
                 Ok(answer) => return Ok(answer.into_inner()),
                 Err(status) if may_pass(&status) => last = status,
                 Err(status) => return Err(status),
@@ -115,7 +144,7 @@ impl Store {
         loop {
             let at = self.at.load(Ordering::Relaxed);
             let mut client = self.client(at);
-            let status = match client.put(put_request(&pair)).await {
+            let status = match client.put(self.request(put_request(&pair))).await {
                 Ok(_) => return Ok(()),
                 Err(status) => status,
             };

@@ -30,6 +30,7 @@ impl Frontend {
             held: done.path.first().copied().unwrap_or_default(),
             revision: Revision(done.revision),
             store: transacted.revision,
+            may_be_replayed: name.is_some() && transacted.position.is_none(),
             problem: done.problem,
             answers: done.answers,
         })
@@ -45,6 +46,8 @@ pub(crate) struct Done {
     pub(crate) revision: Revision,
     /// The store's, at or above it.
     pub(crate) store: Revision,
+    /// The result may be that of an earlier request with the same idempotency key.
+    pub(crate) may_be_replayed: bool,
     /// An operation asked for what can't be: nothing was done.
     pub(crate) problem: Option<Problem>,
     answers: Vec<Answer>,

@@ -183,8 +183,8 @@ impl Client {
         loop {
             let left = || until.saturating_duration_since(tokio::time::Instant::now());
             let may_wait = !left().is_zero();
-            // Each request that replaces an abandoned one needs a new idempotency key. A frozen node that resumes removes
-            // the queue entry of its disconnected client; with the same key that entry would be the lock that is now held.
+            // Each request that replaces an abandoned one gets a new idempotency key. A frozen node of an earlier release
+            // removes the queue entry of its disconnected client when it resumes, even if that entry now holds the lock.
             let request = || self.named(ask(left()).wait(left()));
             match self.endpoints.send_each(request).await {
                 Err(error) if error.code() == Some("session_expired") && may_wait => {

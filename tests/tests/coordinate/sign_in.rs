@@ -49,6 +49,25 @@ fn options_take_precedence_over_the_environment() {
     run_with(&["USER=ann", "PASSWORD="], &get).fails(2, &["a password is missing"]);
     let twice = format!("{get} --user ann:a --password b");
     run_with(&[], &twice).fails(2, &["given twice"]);
+    an_import_signs_in(&host);
+}
+
+fn an_import_signs_in(target: &str) {
+    let source = Cluster::start(Options::nodes(1));
+    run_at(&source.endpoints(), "kv put /app/imported 1").succeeds();
+    let import = format!("import etcd --from {}", source.endpoints());
+    run_at(target, &format!("{import} --user root:secret")).succeeds();
+    run_at(&format!("http://root:secret@{target}"), &import).succeeds();
+    let value = run_at(target, "kv get /app/imported --user root:secret").succeeds();
+    assert_eq!(value.trim(), "1");
+    for words in [
+        format!("import etcd --from http://ann:s3cret@{target} --endpoints {target}"),
+        format!("bench get --endpoints http://ann:s3cret@{target}"),
+    ] {
+        let refused = run_with(&[], &words);
+        refused.fails(2, &["credentials", "URL"]);
+        assert!(!refused.stderr.contains("s3cret"), "{refused:?}");
+    }
 }
 
 #[test]

@@ -155,7 +155,7 @@ impl Attempt {
             whole: whole && !others.more,
             items: others.items,
         };
-        let attempt = Attempt {
+        let mut attempt = Attempt {
             router: router.clone(),
             key,
             created: mine.create_revision,
@@ -167,7 +167,27 @@ impl Attempt {
             named: name.is_some(),
             done: !done.held,
         };
+        if done.held && done.may_be_replayed {
+            attempt.take_over(deadline).await?;
+        }
         Ok((attempt, seen))
+    }
+
+    /// Takes the entry over from an earlier request with the same idempotency key. That request may still be open on a frozen
+    /// node, and would remove the entry on noticing that its client has left, even if the entry holds the turn by then.
+    async fn take_over(&mut self, deadline: Instant) -> Result<(), Ended> {
+        // A failure here must not remove the entry: the earlier request may have returned it as held.
+        self.done = true;
+        let steps = TxnBuilder::new().if_created(&self.key, self.created);
+        let touched = self
+            .router
+            .execute(steps.touch(&self.key), None, deadline)
+            .await?;
+        if !touched.held || touched.problem.is_some() {
+            return Err(Ended::Lost);
+        }
+        (self.modified, self.done) = (touched.revision.0, false);
+        Ok(())
     }
 
     /// Waits for the attempt's turn and keeps its lease alive meanwhile. When this says that it has come, the
