@@ -5,6 +5,7 @@
 //! | `cluster` | starts `caucus dev`, kills nodes, starts them again, takes all down |
 //! | `process` | one process: its output, its end, its exit code |
 //! | `ports` | ports that nobody uses |
+//! | `corruption` | a corrupt block in a table |
 //! | `disk` | file systems that are soon full |
 //! | `http` | HTTP/1.1 byte by byte, so that a test sees what a connection does |
 //! | `json` | what is said of JSON |
@@ -28,6 +29,7 @@
 )]
 
 pub mod cluster;
+pub mod corruption;
 pub mod disk;
 pub mod guarded;
 pub mod http;

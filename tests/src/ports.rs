@@ -1,6 +1,6 @@
 //! Ports that nobody uses.
 
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Below the range from which Linux takes ports of outgoing connections: such a one could sit on a
@@ -24,6 +24,13 @@ pub fn free_base(nodes: u32) -> u16 {
         }
     }
     panic!("no {nodes} pairs of free ports");
+}
+
+/// The address for ZooKeeper's clients of the node with this client address.
+pub fn zookeeper_address(client: &str) -> SocketAddr {
+    let mut address: SocketAddr = client.parse().expect("an IP address with a port");
+    address.set_port(address.port() + 2);
+    address
 }
 
 fn is_free(base: u16, index: u32) -> bool {

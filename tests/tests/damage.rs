@@ -7,6 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use caucus_tests::corruption::{corrupt_value, incompressible};
 use caucus_tests::load::{Ledger, Load};
 use caucus_tests::process::run_at;
 use caucus_tests::wait::{Stopwatch, wait_for, wait_until};
@@ -211,49 +212,15 @@ fn a_node_with_damaged_files_serves_nothing_wrong() {
     );
 }
 
-/// Corrupts the block of a table of the state that holds `value`. Returns the table's name.
-fn corrupt_value(node: &Path, value: &str) -> String {
-    let find =
-        |bytes: &[u8], wanted: &[u8]| bytes.windows(wanted.len()).position(|at| at == wanted);
-    for entry in fs::read_dir(node.join("store/db")).expect("it is there") {
-        let path = entry.expect("an entry").path();
-        let mut bytes = fs::read(&path).expect("it is there");
-        // Only tables of the state have a filter.
-        let is_state = path.extension().is_some_and(|end| end == "sst")
-            && find(&bytes, b"fullfilter.").is_some();
-        if let Some(at) = find(&bytes, &value.as_bytes()[..64]).filter(|_| is_state) {
-            bytes[at..at + 16].fill(0);
-            fs::write(&path, bytes).expect("it is ours");
-            return path.file_name().expect("a name").display().to_string();
-        }
-    }
-    panic!("no table holds the value");
-}
-
-/// 16 KiB that do not compress, so that each value is in a block of its own, as it was written.
-fn incompressible(number: u64) -> String {
-    let mut state = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    let word = |_| {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        format!("{state:016x}")
-    };
-    (0..1024).map(word).collect()
-}
-
 #[test]
 fn a_corrupt_table_is_reported_until_its_node_is_replaced() {
     let mut cluster = Cluster::start(Options::nodes(3).set("cluster.groups=1"));
     let mut client = cluster.client(1);
     let endpoint = format!("http://{}", cluster.address(1));
-    let lead_on_victim = || {
-        wait_until("the victim to lead", LIMIT, || {
-            run_at(&endpoint, &format!("group transfer-leader 1 --to {VICTIM}")).code == Some(0)
-        });
-    };
+    let lead_on_victim =
+        || run_at(&endpoint, &format!("group transfer-leader 1 --to {VICTIM}")).code == Some(0);
     let key = |number: u64| format!("/cold/{number:02}");
-    lead_on_victim();
+    wait_until("the victim to lead", LIMIT, lead_on_victim);
     for number in 0..20 {
         kv::put(&mut client, &key(number), &json!(incompressible(number)));
     }
@@ -277,8 +244,9 @@ fn a_corrupt_table_is_reported_until_its_node_is_replaced() {
     assert!(cluster.said(VICTIM).contains(&cause));
 
     // The replica that reads the block stops with that cause, and another one serves the read.
-    lead_on_victim();
     wait_until("the replica to stop", LIMIT, || {
+        // An election that the restart has started can take the leadership away again.
+        lead_on_victim();
         client.get(&kv::path(&key(10)));
         let shown = client.get(&format!("/v1/nodes/{VICTIM}")).text();
         shown.contains("storage is corrupt") && shown.contains(&cause)

@@ -279,11 +279,13 @@ fn clients_cannot_multiply_labels() {
     let known = [
         "code",
         "direction",
+        "kind",
         "le",
         "method",
         "reason",
         "result",
         "route",
+        "status",
         "version",
     ];
     let unknown: Vec<_> = labels

@@ -1,6 +1,5 @@
 //! `deploy/prometheus` and `deploy/grafana` against the real Prometheus: whatever they ask for is there, and a lost node is told of.
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -164,8 +163,7 @@ fn lint(node: &mut Client) {
 fn requests_of_other_protocols(cluster: &Cluster) {
     let put = json!({"key": "YQ==", "value": "YQ=="});
     assert_eq!(cluster.client(1).post("/v3/kv/put", &put).status, 200);
-    let mut address: SocketAddr = cluster.address(1).parse().expect("an address");
-    address.set_port(address.port() + 2);
+    let address = ports::zookeeper_address(&cluster.address(1));
     let bench = format!(
         "bench get --target zookeeper --endpoints {address} --clients 1 --keys 1 --duration 1"
     );

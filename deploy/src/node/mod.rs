@@ -181,7 +181,15 @@ pub(crate) async fn run(config: Checked, stop: Stop) -> Result<(), NodeError> {
         serving = Some(roles);
     }
     shutdown.cancel();
-    let stopped = tokio::time::timeout(STOP_MAX, node.stop(serving)).await;
+    wait_for_stop(node.stop(serving), failure).await
+}
+
+/// A failure that caused the stop takes precedence over a stop that hangs.
+async fn wait_for_stop(
+    stop: impl Future<Output = ()>,
+    failure: JoinHandle<Option<String>>,
+) -> Result<(), NodeError> {
+    let stopped = tokio::time::timeout(STOP_MAX, stop).await;
     match failure.await {
         Ok(Some(why)) => Err(NodeError::Failed(why)),
         Ok(None) | Err(_) => stopped.map_err(|_| NodeError::System("it does not stop".to_owned())),

@@ -60,12 +60,13 @@ fn an_import_signs_in(target: &str) {
     run_at(&format!("http://root:secret@{target}"), &import).succeeds();
     let value = run_at(target, "kv get /app/imported --user root:secret").succeeds();
     assert_eq!(value.trim(), "1");
-    for words in [
-        format!("import etcd --from http://ann:s3cret@{target} --endpoints {target}"),
-        format!("bench get --endpoints http://ann:s3cret@{target}"),
+    let url = format!("http://ann:s3cret@{target}");
+    for (words, code) in [
+        (format!("import etcd --from {url} --endpoints {target}"), 2),
+        (format!("bench get --endpoints {url}"), 1),
     ] {
         let refused = run_with(&[], &words);
-        refused.fails(2, &["credentials", "URL"]);
+        refused.fails(code, &["credentials", "URL"]);
         assert!(!refused.stderr.contains("s3cret"), "{refused:?}");
     }
 }

@@ -1,7 +1,9 @@
 //! Readiness describes the node's own state, and a kubelet can read it whatever the client port requires.
 
 use caucus_tests::http::Client;
-use caucus_tests::process::{run, run_at};
+use caucus_tests::metrics::Scrape;
+use caucus_tests::ports::zookeeper_address;
+use caucus_tests::process::{Process, command, run, run_at};
 use caucus_tests::servers::{Clock, Servers};
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
 use caucus_tests::{Cluster, Options, kv, ports};
@@ -57,6 +59,19 @@ fn the_outage_of_one_group_leaves_the_other_nodes_ready() {
         });
         assert_eq!(status(&mut client, "/readyz"), Some(200));
     }
+    cluster.kill(2);
+    zookeeper_failures_are_counted(&cluster);
+}
+
+/// The error alert reads this counter, because a failed request only loses its connection.
+fn zookeeper_failures_are_counted(cluster: &Cluster) {
+    let errors =
+        || Scrape::of(&mut cluster.client(1)).sum("caucus_zookeeper_server_errors_total", &[]);
+    assert_eq!(errors(), 0.0);
+    let address = zookeeper_address(&cluster.address(1));
+    let bench = format!("bench get --target zookeeper --endpoints {address} --clients 1");
+    let _client = Process::start(command(&bench), cluster.dir(), "zookeeper-client");
+    wait_until("a server error", LIMIT, || errors() > 0.0);
 }
 
 #[test]
@@ -84,4 +99,5 @@ fn a_malformed_optional_address_is_rejected() {
     for field in ["listen.probes", "listen.zookeeper"] {
         run(&format!("config check --set {field}=localhost")).fails(2, &[field, "`localhost`"]);
     }
+    run("config check --set backup.to=s3:/bucket").fails(2, &["backup.to"]);
 }

@@ -4,11 +4,13 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
+use caucus_tests::corruption::{corrupt_value, incompressible};
 use caucus_tests::process::run_at;
-use caucus_tests::say_skipped;
 use caucus_tests::servers::{Clock, Servers};
 use caucus_tests::wait::{LIMIT, Stopwatch, pause};
+use caucus_tests::{kv, say_skipped};
 use rustix::process::Signal;
+use serde_json::json;
 
 use crate::surfaces::{Expected, Surfaces};
 
@@ -197,25 +199,21 @@ fn break_backups(servers: &mut Servers) {
     servers.nodes().for_each(|node| servers.await_ready(node));
 }
 
-/// Changes 16 bytes in the first data block of the largest table of node 3.
+/// Corrupts a block of node 3 that no request reads.
 fn corrupt_table(servers: &mut Servers) {
     let mut client = servers.client(3);
-    for number in 0..200 {
-        let value = serde_json::json!(format!("{:x}", number * 2_654_435_761_u64).repeat(200));
-        caucus_tests::kv::put(&mut client, &format!("/filler/a/{number}"), &value);
+    for number in 0..20 {
+        kv::put(
+            &mut client,
+            &format!("/cold/a/{number:02}"),
+            &json!(incompressible(number)),
+        );
     }
+    // A restart proves that the node has applied the writes, and the stop after it flushes them.
     servers.stop(3);
-    let files = fs::read_dir(servers.disk(3).join("data/store")).expect("a store");
-    let files = files.map(|file| file.expect("an entry").path());
-    let tables = files.filter(|path| path.extension().is_some_and(|kind| kind == "sst"));
-    let table = tables.max_by_key(|path| path.metadata().expect("a file").len());
-    let table = table.expect("a table");
-    let mut bytes = fs::read(&table).expect("the table can be read");
-    let middle = bytes.len() / 3;
-    bytes[middle..middle + 16]
-        .iter_mut()
-        .for_each(|byte| *byte ^= 0xff);
-    fs::write(&table, bytes).expect("the table can be written");
+    servers.revive(3, Clock::Right);
+    servers.stop(3);
+    corrupt_value(&servers.disk(3).join("data"), &incompressible(10));
     servers.spawn(3, Clock::Right);
 }
 

@@ -1,13 +1,13 @@
 //! Every place that reports health, read through one node.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::TcpStream;
 use std::process::Command;
 
-use caucus_tests::kv;
 use caucus_tests::metrics::Scrape;
 use caucus_tests::process::{finish, run_at};
 use caucus_tests::servers::Servers;
+use caucus_tests::{kv, ports};
 use serde_json::{Value, json};
 
 use crate::repository;
@@ -143,8 +143,7 @@ impl Surfaces<'_> {
     }
 
     fn command(&self, command: &str) -> String {
-        let mut address: SocketAddr = self.servers.address(self.node).parse().expect("an address");
-        address.set_port(address.port() + 2);
+        let address = ports::zookeeper_address(&self.servers.address(self.node));
         let mut stream = TcpStream::connect(address).expect("the node listens");
         stream
             .write_all(command.as_bytes())

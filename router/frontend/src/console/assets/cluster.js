@@ -72,7 +72,8 @@ function fact(name, value) {
 
 /** @param {any} cluster */
 function nodes({ nodes }) {
-  const kind = (/** @type {any} */ node) => (node.state === 'up' ? 'good' : ['silent', 'suspect'].includes(node.state) ? 'bad' : 'warn');
+  const lost = ['silent', 'suspect'];
+  const kind = (/** @type {any} */ node) => (node.state === 'up' ? 'good' : lost.includes(node.state) ? 'bad' : 'warn');
   return table(
     'Nodes',
     [

@@ -1,0 +1,35 @@
+//! Corrupts one block of a stopped node's store.
+
+use std::fs;
+use std::path::Path;
+
+/// Corrupts the block of a table of the state that holds `value`. Returns the table's name.
+pub fn corrupt_value(node: &Path, value: &str) -> String {
+    let find =
+        |bytes: &[u8], wanted: &[u8]| bytes.windows(wanted.len()).position(|at| at == wanted);
+    for entry in fs::read_dir(node.join("store/db")).expect("it is there") {
+        let path = entry.expect("an entry").path();
+        let mut bytes = fs::read(&path).expect("it is there");
+        // Only tables of the state have a filter.
+        let is_state = path.extension().is_some_and(|end| end == "sst")
+            && find(&bytes, b"fullfilter.").is_some();
+        if let Some(at) = find(&bytes, &value.as_bytes()[..64]).filter(|_| is_state) {
+            bytes[at..at + 16].fill(0);
+            fs::write(&path, bytes).expect("it is ours");
+            return path.file_name().expect("a name").display().to_string();
+        }
+    }
+    panic!("no table holds the value");
+}
+
+/// 16 KiB that do not compress, so that each value is in a block of its own, as it was written.
+pub fn incompressible(number: u64) -> String {
+    let mut state = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+    let word = |_| {
+        state ^= state << 13;
+        state ^= state >> 7;
+        state ^= state << 17;
+        format!("{state:016x}")
+    };
+    (0..1024).map(word).collect()
+}
