@@ -23,10 +23,7 @@ const SUPER: &str = "super:lK75jTNcA+U9vtVEw5vB51mj/w4=";
 
 /// Where a node's ZooKeeper port is: `caucus dev` puts it behind the one for other nodes.
 fn address(cluster: &Cluster, node: u32) -> String {
-    let client = cluster.address(node);
-    let (host, port) = client.rsplit_once(':').expect("host and port");
-    let port: u16 = port.parse().expect("a port");
-    format!("{host}:{}", port + 2)
+    caucus_tests::ports::zookeeper_address(&cluster.address(node)).to_string()
 }
 
 fn run<T>(work: impl Future<Output = T>) -> T {

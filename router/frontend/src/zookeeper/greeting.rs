@@ -2,6 +2,8 @@
 
 use std::io;
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use caucus_zookeeper::jute::{Input, Jute, Malformed, frame};
 use caucus_zookeeper::{Code, ConnectRequest, ConnectResponse};
@@ -11,6 +13,10 @@ use super::session::Session;
 use super::tree::Tree;
 use super::wire::Wire;
 use super::words;
+
+/// The time to open or resume a session. It is below the limit of the whole handshake, so that an unavailable store is logged
+/// and counted as a server error.
+const SESSION_WAIT_MAX: Duration = Duration::from_secs(8);
 
 pub(super) fn gone(error: io::Error) -> Failure {
     Failure::Cut(error.to_string())
@@ -74,7 +80,7 @@ pub(super) async fn greet(wire: &mut Wire, tree: &Tree) -> Result<Option<(Sessio
 /// The session that is asked for; `None`: it is over.
 async fn session(asked: &ConnectRequest, tree: &Tree) -> Result<Option<Session>, Failure> {
     let life = tree.life(asked.timeout_ms);
-    let deadline = tree.deadline(life);
+    let deadline = tree.deadline(life.min(SESSION_WAIT_MAX));
     tree.found(deadline).await?;
     match asked.session.cast_unsigned() {
         0 => tree.open(life, deadline).await.map(Some),
