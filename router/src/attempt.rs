@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::retry::{AttemptError, Retry, Step};
 use crate::route::Table;
-use crate::{Error, Router, trace};
+use crate::{Error, Router, slow, trace};
 
 /// The place of a request.
 #[derive(Clone, Copy)]
@@ -90,7 +90,10 @@ impl Router {
                 Err(failed) => failed,
                 Ok((sent, pending)) => {
                     let ends = deadline.min(now + self.shared.options.attempt_timeout);
-                    let answer = timeout_at(ends, pending).await;
+                    let answer = match slow::is_scan(&body) {
+                        true => Box::pin(self.await_scan(&sent, pending, deadline)).await,
+                        false => timeout_at(ends, pending).await,
+                    };
                     match self.judge(&sent, answer, now) {
                         Ok(reply) => return Ok(reply),
                         Err(error) => (Some(sent), error),

@@ -56,6 +56,7 @@ mod retry;
 mod route;
 mod router;
 mod session;
+mod slow;
 mod trace;
 mod txn;
 pub mod watch;

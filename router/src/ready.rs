@@ -7,19 +7,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use caucus_api::placement::{HealthSummary, Report};
-use caucus_api::shard::List;
-use caucus_api::{PlacementRequestBody, PlacementResponseBody, RequestBody};
+use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_ring::{GroupId, VnodeSet};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 
-use crate::Router;
 use crate::attempt::Target;
 use crate::retry::Retry;
 use crate::route::Table;
+use crate::{Router, slow};
 
 /// An answer this young needs no other.
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(2);
@@ -128,15 +126,7 @@ impl Router {
         group: GroupId,
         deadline: Instant,
     ) -> Result<(), GroupId> {
-        let body = RequestBody::List(List {
-            // The empty range's smallest relative: at most one key is looked at.
-            start: Bytes::new(),
-            end: Bytes::from_static(b"\0"),
-            vnodes: owned_vnode(table, group).to_packed().into(),
-            limit: 1,
-            keys_only: true,
-            ..List::default()
-        });
+        let body = slow::probe(&owned_vnode(table, group));
         let retry = Retry::new(false, u64::from(group.0));
         let answer = self.run_target(Target::Group(table, group), &body, 0, retry, deadline, None);
         answer.await.map(drop).map_err(|_| group)

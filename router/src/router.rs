@@ -43,7 +43,7 @@ pub struct RouterOptions {
     /// The clock on the wall, in ms of Unix time, for what people want to know when it was.
     pub unix_ms: fn() -> u64,
     /// A node that hasn't answered an attempt for this long is left for another replica. Longer than
-    /// an election, so that a group that is only busy isn't asked twice.
+    /// an election, so that a group that is only busy isn't asked twice. A scan may take longer while its node passes probes.
     pub attempt_timeout: Duration,
 }
 

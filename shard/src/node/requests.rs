@@ -191,10 +191,5 @@ pub(crate) fn read_job(request: Request, deadline: Instant, caller: Caller) -> O
             return None;
         }
     };
-    Some(ReadJob {
-        caller,
-        rules_version: request.rules_version,
-        what,
-        deadline,
-    })
+    Some(ReadJob::new(caller, request.rules_version, what, deadline))
 }

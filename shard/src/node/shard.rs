@@ -322,6 +322,7 @@ impl Shard {
             ask_timeout: AdaptiveTimeout::new(options.ask_timeout),
         };
         let reading = Reads {
+            pages: Arc::default(),
             replica: replica.clone(),
             waiting: Arc::new(Semaphore::new(read::WAITING_MAX)),
         };

@@ -7,10 +7,11 @@ use bytes::Bytes;
 use caucus_api::arrange::passes;
 use caucus_api::limits::{PAGE_BYTES_MAX, PAGE_KEYS_MAX};
 use caucus_api::shard::{Item, List, Listed};
-use caucus_engine::{Error, Reader, keys};
+use caucus_engine::{Reader, keys};
 use caucus_ring::VnodeSet;
 use prost::Message;
 
+use super::budget::{Budget, Interrupted};
 use crate::state::record;
 use crate::state::versions::{RangeScan, ReadAt};
 
@@ -21,7 +22,8 @@ pub(crate) fn list(
     vnodes: &VnodeSet,
     list: &List,
     when: ReadAt,
-) -> Result<Listed, Error> {
+    budget: &mut Budget,
+) -> Result<Listed, Interrupted> {
     let limit = (list.limit as usize).clamp(1, PAGE_KEYS_MAX);
     let bytes_max = match list.bytes_max as usize {
         0 => PAGE_BYTES_MAX,
@@ -36,6 +38,7 @@ pub(crate) fn list(
     let mut scan = RangeScan::open(reader, storage, vnodes, range, when, wanted)?;
     let mut bytes = 0;
     while let Some((key, mut record)) = scan.next()? {
+        budget.spend(key.len() + record.value.len())?;
         listed.count += 1;
         if list.hash {
             let hash = record::hash(&key, &record.encode_to_vec()) as u64;

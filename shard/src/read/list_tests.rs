@@ -17,6 +17,24 @@ use super::*;
 
 const STORAGE: keys::StorageId = 3;
 
+fn unbounded(
+    reader: &dyn Reader,
+    storage: keys::StorageId,
+    vnodes: &VnodeSet,
+    asked: &List,
+    when: ReadAt,
+) -> Result<Listed, Interrupted> {
+    let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(3600);
+    list(
+        reader,
+        storage,
+        vnodes,
+        asked,
+        when,
+        &mut Budget::until(deadline),
+    )
+}
+
 /// Users' keys with the vnode that each lies in, and their values' lengths.
 type Stored = BTreeMap<Vec<u8>, (u16, usize)>;
 
@@ -69,7 +87,7 @@ fn walk(engine: &dyn Engine, vnodes: &VnodeSet, list: &List) -> Vec<Item> {
     let mut next = list.clone();
     let mut items = Vec::new();
     loop {
-        let page = super::list(engine, STORAGE, vnodes, &next, ReadAt::Now).unwrap();
+        let page = unbounded(engine, STORAGE, vnodes, &next, ReadAt::Now).unwrap();
         assert!(page.items.len() <= list.limit.max(1) as usize);
         items.extend(page.items);
         if !page.more {
@@ -171,7 +189,7 @@ proptest! {
         prop_assert_eq!(walk(&engine, &vnodes, &list), wanted.clone());
         // In one page too, if it is long enough; and then nothing follows.
         let whole = List { limit: 1000, bytes_max: 0, ..list };
-        let page = super::list(&engine, STORAGE, &vnodes, &whole, ReadAt::Now).unwrap();
+        let page = unbounded(&engine, STORAGE, &vnodes, &whole, ReadAt::Now).unwrap();
         prop_assert_eq!(page, Listed { count: wanted.len() as u64, items: wanted, ..Listed::default() });
     }
 }
@@ -209,11 +227,11 @@ fn an_empty_range_has_nothing() {
                     ..asked(start, end)
                 };
                 let listed =
-                    super::list(engine.as_ref(), STORAGE, &vnodes(), &list, ReadAt::Now).unwrap();
+                    unbounded(engine.as_ref(), STORAGE, &vnodes(), &list, ReadAt::Now).unwrap();
                 assert_eq!(listed, Listed::default(), "{start}..{end}");
             }
         }
-        let all = super::list(
+        let all = unbounded(
             engine.as_ref(),
             STORAGE,
             &vnodes(),
@@ -222,7 +240,7 @@ fn an_empty_range_has_nothing() {
         )
         .unwrap();
         assert_eq!(keys_of(&all), ["a", "b", "c"]);
-        let none = super::list(
+        let none = unbounded(
             engine.as_ref(),
             STORAGE,
             &VnodeSet::new(),
@@ -253,7 +271,7 @@ fn delimiters_of_one_byte_and_of_several() {
             prefix_length,
             ..asked("/p/", "/p0")
         };
-        super::list(&engine, STORAGE, &vnodes(), &list, ReadAt::Now).unwrap()
+        unbounded(&engine, STORAGE, &vnodes(), &list, ReadAt::Now).unwrap()
     };
     let page = listed("/", 3);
     let wanted = [
@@ -286,7 +304,7 @@ fn a_page_ends_when_it_has_its_bytes() {
             bytes_max,
             ..asked("", "")
         };
-        let page = super::list(&engine, STORAGE, &vnodes(), &list, ReadAt::Now).unwrap();
+        let page = unbounded(&engine, STORAGE, &vnodes(), &list, ReadAt::Now).unwrap();
         assert_eq!(
             (page.items.len(), page.more),
             (count, count < 3),
@@ -299,7 +317,7 @@ fn a_page_ends_when_it_has_its_bytes() {
         keys_only: true,
         ..asked("", "")
     };
-    let page = super::list(&engine, STORAGE, &vnodes(), &list, ReadAt::Now).unwrap();
+    let page = unbounded(&engine, STORAGE, &vnodes(), &list, ReadAt::Now).unwrap();
     assert_eq!((page.items.len(), page.more), (3, false));
 }
 
@@ -312,7 +330,7 @@ fn limits_of_zero_and_beyond_all_bounds() {
             bytes_max: u32::MAX,
             ..asked("", "")
         };
-        let page = super::list(&engine, STORAGE, &vnodes(), &list, ReadAt::Now).unwrap();
+        let page = unbounded(&engine, STORAGE, &vnodes(), &list, ReadAt::Now).unwrap();
         assert_eq!((page.items.len(), page.more), (count, count < 2), "{limit}");
     }
 }

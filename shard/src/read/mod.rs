@@ -6,7 +6,10 @@
 //!
 //! What needs no confirmation is in `unconfirmed`.
 
+mod budget;
 mod list;
+mod listing;
+mod paging;
 mod unconfirmed;
 
 use std::sync::Arc;
@@ -23,11 +26,12 @@ use caucus_raft::{ConfirmError, run_blocking};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 
+use self::paging::Pages;
 use crate::caller::Caller;
 use crate::replica::Replica;
+use crate::state::Scope;
 use crate::state::txn::{self, ReadWriteSet, Trouble, View};
 use crate::state::versions::{self, ReadAt};
-use crate::state::{self, Scope};
 use crate::watch;
 use crate::write::inflight::{Settled, Wait};
 
@@ -44,6 +48,31 @@ pub(crate) struct ReadJob {
     pub(crate) rules_version: u64,
     pub(crate) what: ReadRequest,
     pub(crate) deadline: Instant,
+    /// The read runs on a blocking thread. A listing that outgrows its inline budget becomes long.
+    is_long: bool,
+}
+
+impl ReadJob {
+    pub(crate) fn new(
+        caller: Caller,
+        rules_version: u64,
+        what: ReadRequest,
+        deadline: Instant,
+    ) -> ReadJob {
+        let is_long = match &what {
+            ReadRequest::Get(_) | ReadRequest::CheckTxn(_) => false,
+            ReadRequest::List(list) => list.vnodes.len() > 3 * VNODES_INLINE_MAX,
+            ReadRequest::Evaluate(evaluate, _) => evaluate.vnodes.len() > 3 * VNODES_INLINE_MAX,
+            ReadRequest::History(_) | ReadRequest::Replay(_) => true,
+        };
+        ReadJob {
+            caller,
+            rules_version,
+            what,
+            deadline,
+            is_long,
+        }
+    }
 }
 
 /// A question to the state.
@@ -78,6 +107,7 @@ impl ReadRequest {
 pub(crate) struct Reads {
     pub(crate) replica: Arc<Replica>,
     pub(crate) waiting: Arc<Semaphore>,
+    pub(crate) pages: Arc<Pages<Scope>>,
 }
 
 impl Reads {
@@ -177,7 +207,7 @@ impl Reads {
 
     fn serve_when_over(&self, job: ReadJob, wait: Wait, storage: keys::StorageId) {
         let mut job = job;
-        if wait.is_over() && self.is_short(&job.what) {
+        if wait.is_over() && !job.is_long {
             match self.serve(job, storage) {
                 None => return,
                 Some(stopped) => job = stopped.job,
@@ -205,7 +235,7 @@ impl Reads {
 
     async fn serve_when_unlocked(&self, mut job: ReadJob, storage: keys::StorageId) {
         loop {
-            let served = if self.is_short(&job.what) {
+            let served = if !job.is_long {
                 self.serve(job, storage)
             } else {
                 let permit = self.replica.long_reads.clone().acquire_owned();
@@ -225,8 +255,9 @@ impl Reads {
             };
             let Some(stopped) = served else { return };
             job = stopped.job;
+            let Some(by) = stopped.by else { continue };
             self.replica.meters.read_locked.increment(1);
-            let unlocked = self.replica.published.prepared().unlocked(stopped.by);
+            let unlocked = self.replica.published.prepared().unlocked(by);
             if tokio::time::timeout_at(job.deadline, unlocked)
                 .await
                 .is_err()
@@ -240,17 +271,8 @@ impl Reads {
         }
     }
 
-    fn is_short(&self, what: &ReadRequest) -> bool {
-        match what {
-            ReadRequest::Get(_) | ReadRequest::CheckTxn(_) => true,
-            ReadRequest::List(list) => list.vnodes.len() <= 3 * VNODES_INLINE_MAX,
-            ReadRequest::Evaluate(evaluate, _) => evaluate.vnodes.len() <= 3 * VNODES_INLINE_MAX,
-            ReadRequest::History(_) | ReadRequest::Replay(_) => false,
-        }
-    }
-
-    /// Answers, unless a prepared transaction stops the read: then it is given back.
-    fn serve(&self, job: ReadJob, storage: keys::StorageId) -> Option<Stopped> {
+    /// Answers, unless a prepared transaction stops the read or it turns out long: then it is given back.
+    fn serve(&self, mut job: ReadJob, storage: keys::StorageId) -> Option<Stopped> {
         // Before the locks are looked at and the data is read: what is read is then at or above them.
         let position = job
             .what
@@ -258,7 +280,7 @@ impl Reads {
             .is_none()
             .then(|| self.replica.published.position());
         let highest = self.replica.published.highest();
-        if let Some(by) = self.stopped_by(&job.what) {
+        if let by @ Some(_) = self.stopped_by(&job.what) {
             return Some(Stopped { job, by });
         }
         let rules_version = job.rules_version;
@@ -268,7 +290,13 @@ impl Reads {
                 let when = (job.what.when(), highest);
                 self.get(get, when, rules_version, storage)
             }
-            ReadRequest::List(list) => self.list(list, job.what.when(), rules_version, storage),
+            ReadRequest::List(list) => match self.list(list, &job, storage) {
+                Some(read) => read,
+                None => {
+                    job.is_long = true;
+                    return Some(Stopped { job, by: None });
+                }
+            },
             ReadRequest::History(history) => self.history(history, rules_version, storage),
             ReadRequest::CheckTxn(check) => Ok((self.txn_status(check), 0)),
             ReadRequest::Evaluate(evaluate, _) => self.evaluate(evaluate, rules_version, storage),
@@ -370,56 +398,6 @@ impl Reads {
             ReplyBody::Found(Found { record, beside }),
             revision.unwrap_or(0),
         ))
-    }
-
-    fn list(
-        &self,
-        list: &List,
-        when: ReadAt,
-        rules_version: u64,
-        storage: keys::StorageId,
-    ) -> Result<(ReplyBody, u64), Failure> {
-        let asked = self
-            .replica
-            .published
-            .scope()
-            .vnodes(&list.vnodes, rules_version)?;
-        // A listing of one directory; who reads through the whole store asks for no vnode more than for others.
-        if let Some(vnode) = asked.only() {
-            self.replica.published.load().read(vnode, &list.start);
-        }
-        let snapshot = self.replica.group.view().engine().snapshot();
-        // After the snapshot: it then names every vnode that holds keys in it.
-        let occupied = asked.intersection(&self.replica.published.occupied());
-        let when = match when {
-            // Nothing in the snapshot is newer, so the current records are the ones.
-            ReadAt::Revision(at) if self.highest_in(snapshot.as_ref(), storage)? <= at => {
-                ReadAt::Now
-            }
-            when => when,
-        };
-        let mut listed = list::list(snapshot.as_ref(), storage, &occupied, list, when)
-            .map_err(engine_failure)?;
-        listed.compacted = self.replica.published.compacted();
-        if !list.beside.is_empty()
-            && let Some(vnode) = asked.only()
-        {
-            let found = versions::get(snapshot.as_ref(), storage, vnode, &list.beside, when);
-            listed.beside = found.map_err(engine_failure)?.map(Box::new);
-        }
-        let revisions = listed.items.iter().filter_map(|item| item.record.as_ref());
-        let revisions = revisions.chain(listed.beside.as_deref());
-        let revision = revisions.map(|record| record.mod_revision).max();
-        Ok((ReplyBody::Listed(listed), revision.unwrap_or(0)))
-    }
-
-    /// The highest revision in a snapshot: what is published lags behind the engine.
-    fn highest_in(
-        &self,
-        snapshot: &dyn caucus_engine::Reader,
-        storage: keys::StorageId,
-    ) -> Result<u64, Failure> {
-        state::highest(snapshot, storage).map_err(engine_failure)
     }
 
     fn history(
@@ -548,8 +526,8 @@ impl Reads {
 /// A read that has to wait.
 struct Stopped {
     job: ReadJob,
-    /// For this attempt.
-    by: u64,
+    /// For this attempt; `None`: for a blocking thread.
+    by: Option<u64>,
 }
 
 fn survey(tree: &caucus_api::shard::Txn, view: &View<'_>) -> Result<Part, caucus_engine::Error> {

@@ -36,11 +36,15 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 impl Reads {
     /// Answers a guess, or a read of the past: the latter once this replica has all that belongs to it.
-    pub(crate) fn unconfirmed(&self, job: ReadJob, txns: TxnCoordinator) {
+    pub(crate) fn unconfirmed(&self, mut job: ReadJob, txns: TxnCoordinator) {
         let is_known = job.what.at().is_none_or(|at| self.has_all_to(at));
-        if is_known && self.is_short(&job.what) {
-            return self.answer_unconfirmed(job);
+        if is_known && !job.is_long {
+            let Some(long) = self.answer_unconfirmed(job) else {
+                return;
+            };
+            job = long;
         }
+        job.is_long = true;
         let Ok(place) = self.waiting.clone().try_acquire_owned() else {
             return self.fail(job, Failure::Busy("reads that wait".to_owned()));
         };
@@ -124,7 +128,8 @@ impl Reads {
         Ok(())
     }
 
-    fn answer_unconfirmed(&self, job: ReadJob) {
+    /// Answers, unless a listing outgrows its inline budget: then the job is given back.
+    fn answer_unconfirmed(&self, job: ReadJob) -> Option<ReadJob> {
         // Where what is published belongs to: a snapshot may just be taking the place of the state.
         let storage = self.replica.published.storage();
         let is_here = || {
@@ -132,13 +137,17 @@ impl Reads {
                 && self.replica.group.view().storage() == storage
         };
         if !is_here() {
-            return self.fail(job, Failure::NotLeader { leader: None });
+            self.fail(job, Failure::NotLeader { leader: None });
+            return None;
         }
         let (when, version) = (job.what.when(), job.rules_version);
         let scope = self.replica.published.scope();
         let read = match &job.what {
             ReadRequest::Get(get) if get.revision > 0 => self.get(get, (when, 0), version, storage),
-            ReadRequest::List(list) if list.revision > 0 => self.list(list, when, version, storage),
+            ReadRequest::List(list) if list.revision > 0 => match self.list(list, &job, storage) {
+                Some(read) => read,
+                None => return Some(job),
+            },
             ReadRequest::Evaluate(asked, _) if asked.guess => {
                 self.evaluate(asked, version, storage)
             }
@@ -167,6 +176,7 @@ impl Reads {
             }
             Err(failure) => self.fail(job, failure),
         }
+        None
     }
 }
 

@@ -14,6 +14,7 @@
 //! that a watch may begin there. Nodes of an earlier release remove them too, and the record under 0 with them;
 //! without that record it is taken that they did.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -38,7 +39,7 @@ pub(crate) struct ChangesRecord {
 }
 
 /// One of them.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub(crate) struct ChangedKey {
     /// From the record's own revision.
     #[prost(uint64, tag = "1")]
@@ -124,7 +125,8 @@ pub(super) fn index(
         let key = keys::changes(txn.storage(), first);
         if has_others && let Some(stored) = txn.get(&key)? {
             let known = changed(stored)?.changes.into_iter();
-            let is_new = |known: &ChangedKey| !record.changes.iter().any(|one| one == known);
+            let own: BTreeSet<&ChangedKey> = record.changes.iter().collect();
+            let is_new = |known: &ChangedKey| !own.contains(known);
             let known: Vec<ChangedKey> = known.filter(is_new).collect();
             record.changes.extend(known);
             record.changes.sort_by_key(|change| change.offset);
@@ -134,33 +136,88 @@ pub(super) fn index(
     Ok(())
 }
 
-/// Adds a change that happened in another group. It may belong to a record that is there: that of a transaction over both.
-pub(super) fn import(txn: &mut Txn, change: &MovedChange) -> Result<(), Error> {
-    let (storage, revision) = (txn.storage(), change.revision);
-    let first = record_start(txn, storage, revision)?;
-    let stored = txn.get(&keys::changes(storage, first))?;
-    let known = stored.map(changed).transpose()?.unwrap_or_default();
-    let last = known.changes.last().map(|last| first + last.offset);
-    let (first, mut record) = match last >= Some(revision) {
-        true => (first, known),
-        false => (revision, ChangesRecord::default()),
-    };
-    let offset = revision - first;
-    let mut same = record.changes.iter().filter(|known| known.offset == offset);
-    if same.any(|known| known.key == change.key) {
-        return Ok(());
+/// Adds changes that happened in another group. One may belong to a record that is there: that of a transaction over both.
+///
+/// Consecutive changes of one record share a single read and write of it. Returns the number of records written.
+pub(super) fn import<'a>(
+    txn: &mut Txn,
+    changes: impl Iterator<Item = &'a MovedChange>,
+) -> Result<usize, Error> {
+    let (mut open, mut written) = (None::<OpenRecord>, 0);
+    for change in changes {
+        if let Some(record) = open.take_if(|record| !record.spans(change.revision)) {
+            written += record.write(txn);
+        }
+        let record = match &mut open {
+            Some(record) => record,
+            None => open.insert(OpenRecord::read(txn, change.revision)?),
+        };
+        record.add(change);
     }
-    let place = record
-        .changes
-        .partition_point(|known| known.offset <= offset);
-    let changed = ChangedKey {
-        offset,
-        key: change.key.clone(),
-        replaces: change.replaces,
-    };
-    record.changes.insert(place, changed);
-    txn.put(keys::changes(storage, first), record.encode_to_vec());
-    Ok(())
+    Ok(written + open.map_or(0, |record| record.write(txn)))
+}
+
+/// A record that an import is extending.
+struct OpenRecord {
+    first: u64,
+    record: ChangesRecord,
+    /// The offset and key of each of its changes.
+    known: BTreeSet<(u64, Bytes)>,
+    has_changed: bool,
+}
+
+impl OpenRecord {
+    /// The record that spans a revision, or a new one.
+    fn read(txn: &Txn, revision: u64) -> Result<OpenRecord, Error> {
+        let first = record_start(txn, txn.storage(), revision)?;
+        let stored = txn.get(&keys::changes(txn.storage(), first))?;
+        let stored = stored.map(changed).transpose()?.unwrap_or_default();
+        let last = stored.changes.last().map(|last| first + last.offset);
+        let (first, record) = match last >= Some(revision) {
+            true => (first, stored),
+            false => (revision, ChangesRecord::default()),
+        };
+        let known = record.changes.iter();
+        Ok(OpenRecord {
+            first,
+            known: known
+                .map(|known| (known.offset, known.key.clone()))
+                .collect(),
+            record,
+            has_changed: false,
+        })
+    }
+
+    fn spans(&self, revision: u64) -> bool {
+        let last = self.record.changes.last();
+        last.is_some_and(|last| (self.first..=self.first + last.offset).contains(&revision))
+    }
+
+    fn add(&mut self, change: &MovedChange) {
+        let offset = change.revision - self.first;
+        if self.known.insert((offset, change.key.clone())) {
+            let changes = &mut self.record.changes;
+            let changed = ChangedKey {
+                offset,
+                key: change.key.clone(),
+                replaces: change.replaces,
+            };
+            changes.insert(
+                changes.partition_point(|known| known.offset <= offset),
+                changed,
+            );
+            self.has_changed = true;
+        }
+    }
+
+    /// Returns the number of records written.
+    fn write(self, txn: &mut Txn) -> usize {
+        if self.has_changed {
+            let key = keys::changes(txn.storage(), self.first);
+            txn.put(key, self.record.encode_to_vec());
+        }
+        usize::from(self.has_changed)
+    }
 }
 
 /// Notes that changes of other groups' vnodes have come only from a revision on: that up to which either group was compacted.
@@ -277,5 +334,41 @@ impl Past<'_> {
             record: record.map_or_else(Bytes::new, |record| record.encode_to_vec().into()),
             previous: previous.unwrap_or_default(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use caucus_engine::memory::MemoryEngine;
+    use caucus_raft::StateView;
+
+    use super::*;
+
+    #[test]
+    fn an_import_writes_each_record_once_whatever_the_size_of_its_transaction() {
+        for size in [10, 1000] {
+            let mut txn = Txn::new(StateView::new(Arc::new(MemoryEngine::new()), 1));
+            let change = |number: u64| MovedChange {
+                revision: 5 + number / size,
+                key: format!("/key/{number}").into(),
+                replaces: false,
+            };
+            let changes: Vec<MovedChange> = (0..3 * size).map(change).collect();
+            let (first_half, second_half) = changes.split_at(changes.len() / 2);
+            assert_eq!(import(&mut txn, first_half.iter()).unwrap(), 2);
+            assert_eq!(import(&mut txn, second_half.iter()).unwrap(), 2);
+            assert_eq!(import(&mut txn, changes.iter()).unwrap(), 0, "a repetition");
+            for (revision, expected) in (5..).zip(changes.chunks(size as usize)) {
+                let stored = txn.get(&keys::changes(1, revision)).unwrap().unwrap();
+                let stored = changed(stored).unwrap().changes.into_iter();
+                assert!(
+                    stored
+                        .map(|one| one.key)
+                        .eq(expected.iter().map(|one| one.key.clone()))
+                );
+            }
+        }
     }
 }

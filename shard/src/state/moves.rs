@@ -180,13 +180,8 @@ impl GroupState {
                 self.published.occupy(vnode);
             }
         }
-        for change in content
-            .changes
-            .iter()
-            .filter(|c| c.revision >= self.compacted)
-        {
-            changes::import(txn, change)?;
-        }
+        let moved = content.changes.iter();
+        changes::import(txn, moved.filter(|c| c.revision >= self.compacted))?;
         for moved in &content.leases {
             let vnode = routing.ring.lease_vnode(moved.id);
             let lease = moved.lease.clone().unwrap_or_default();

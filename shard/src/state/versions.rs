@@ -180,8 +180,10 @@ struct Part {
 const AHEAD_MAX: usize = 256;
 /// The same in the beginning, when there are many vnodes.
 const AHEAD_FIRST: usize = 64;
-/// And so many bytes of keys and values, after the first record.
-const AHEAD_BYTES_MAX: usize = 16 << 10;
+/// The bytes of keys and values that all vnodes read ahead together. Each refill seeks, and reads one record twice.
+const AHEAD_BYTES: usize = 256 << 10;
+/// The share of one vnode is at least this.
+const AHEAD_BYTES_MIN: usize = 16 << 10;
 
 impl<'a> RangeScan<'a> {
     /// Opens the range from `start` to before `end`; an empty `end` is open. `wanted`: how many records
@@ -250,6 +252,7 @@ impl<'a> RangeScan<'a> {
     }
 
     fn read_ahead(&mut self, part: usize) -> Result<(), Error> {
+        let bytes_max = (AHEAD_BYTES / self.parts.len()).max(AHEAD_BYTES_MIN);
         let part = &mut self.parts[part];
         let Some(from) = part.from.take() else {
             return Ok(());
@@ -261,7 +264,7 @@ impl<'a> RangeScan<'a> {
             self.when,
         )?;
         let mut bytes = 0;
-        while part.ahead.len() < part.count && bytes < AHEAD_BYTES_MAX {
+        while part.ahead.len() < part.count && bytes < bytes_max {
             let Some((key, record)) = records.next()? else {
                 return Ok(());
             };

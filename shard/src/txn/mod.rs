@@ -281,12 +281,7 @@ impl TxnCoordinator {
         deadline: Instant,
     ) -> Result<ReplyBody, Failure> {
         let (caller, answer) = Caller::here();
-        let job = ReadJob {
-            caller,
-            rules_version,
-            what,
-            deadline,
-        };
+        let job = ReadJob::new(caller, rules_version, what, deadline);
         if self.parts.reads.try_send(job).is_err() {
             return Err(queue_is_full("reads"));
         }

@@ -122,6 +122,23 @@ async fn a_silent_replica_is_left_before_the_deadline() {
     assert_eq!(door.groups.ids().len(), 3);
 }
 
+/// The group never answers the first scan. A second attempt would succeed at once.
+#[tokio::test]
+async fn a_scan_is_repeated_only_if_its_node_fails_a_probe() {
+    let options = RouterOptions {
+        attempt_timeout: Duration::from_millis(1000),
+        ..RouterOptions::default()
+    };
+    let door = Door::without_map(options, HttpOptions::default()).await;
+    door.maps.publish(support::map(1));
+    let mut client = door.client().await;
+    door.groups.fail([None]);
+    let slow = client.get("/v1/kv?prefix=/a/b/&timeout=1.6").await;
+    assert_eq!(slow.status, 504);
+    door.groups.fail([None, None]);
+    assert_eq!(client.get("/v1/kv?prefix=/a/b/").await.status, 200);
+}
+
 #[tokio::test]
 async fn without_a_map_requests_wait_for_one() {
     let door = Door::without_map(RouterOptions::default(), HttpOptions::default()).await;

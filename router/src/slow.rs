@@ -1,0 +1,78 @@
+//! Tells a slow scan from a dead node.
+//!
+//! An attempt normally ends after the attempt timeout, and the request is sent again. Repeating a long scan would multiply
+//! its cost and never finish it. The router therefore keeps waiting while the node confirms its leadership for cheap reads.
+
+use std::pin::pin;
+
+use bytes::Bytes;
+use caucus_api::shard::{List, Reply};
+use caucus_api::{ReplyBody, RequestBody};
+use caucus_client::{CallError, Pending};
+use caucus_ring::VnodeSet;
+use tokio::time::error::Elapsed;
+use tokio::time::{Instant, timeout_at};
+
+use crate::Router;
+use crate::attempt::{Sent, Target};
+
+/// Whether a request's duration depends on the amount of stored data.
+pub(crate) fn is_scan(body: &RequestBody) -> bool {
+    matches!(
+        body,
+        RequestBody::List(_)
+            | RequestBody::History(_)
+            | RequestBody::Evaluate(_)
+            | RequestBody::Replay(_)
+    )
+}
+
+/// The cheapest read that a leader must confirm with a quorum.
+pub(crate) fn probe(vnodes: &VnodeSet) -> RequestBody {
+    RequestBody::List(List {
+        // At most one key lies in this range.
+        start: Bytes::new(),
+        end: Bytes::from_static(b"\0"),
+        vnodes: vnodes.to_packed().into(),
+        limit: 1,
+        keys_only: true,
+        ..List::default()
+    })
+}
+
+impl Router {
+    /// Waits for the response to a scan. A node that fails is left after the attempt timeout, as for any other request: half
+    /// of that time passes before a probe, and the probe gets the other half.
+    pub(crate) async fn await_scan(
+        &self,
+        sent: &Sent,
+        pending: Pending,
+        deadline: Instant,
+    ) -> Result<Result<Reply, CallError>, Elapsed> {
+        let half = self.shared.options.attempt_timeout / 2;
+        let mut pending = pin!(pending);
+        loop {
+            let probe_at = deadline.min(Instant::now() + half);
+            let response = timeout_at(probe_at, &mut pending).await;
+            if response.is_ok() || probe_at == deadline {
+                return response;
+            }
+            let ends = deadline.min(probe_at + half);
+            tokio::select! {
+                biased;
+                response = timeout_at(ends, &mut pending) => return response,
+                true = Box::pin(self.still_leads(sent, ends)) => {}
+            }
+        }
+    }
+
+    async fn still_leads(&self, sent: &Sent, deadline: Instant) -> bool {
+        let (target, now) = (Target::Group(&sent.table, sent.group), Instant::now());
+        let body = probe(&VnodeSet::new());
+        let Ok((to, pending)) = self.send(target, &body, 0, Some(sent.node), now, deadline) else {
+            return false;
+        };
+        let is_listed = |reply: Reply| matches!(reply.body, Some(ReplyBody::Listed(_)));
+        to.node == sent.node && pending.await.is_ok_and(is_listed)
+    }
+}

@@ -1,0 +1,69 @@
+//! The limits of a scan.
+//!
+//! A listing starts on an async worker, where most finish in microseconds. One that outgrows the inline budget starts again on
+//! a blocking thread, so that heartbeats, writes and point reads stay prompt. There it ends at its deadline.
+
+use caucus_engine::Error;
+use tokio::time::Instant;
+
+/// The bytes that a scan may read on an async worker, and between two checks of its deadline.
+const STEP_BYTES: usize = 512 << 10;
+/// Added for each record, so that many small records cost as much as their processing does.
+const RECORD_OVERHEAD_BYTES: usize = 64;
+
+/// The reason that a scan has no result.
+#[derive(Debug)]
+pub(crate) enum Interrupted {
+    /// The scan is too long for an async worker.
+    TooLong,
+    /// The request's deadline has passed.
+    Deadline,
+    /// The engine failed.
+    Engine(Error),
+}
+
+impl From<Error> for Interrupted {
+    fn from(error: Error) -> Self {
+        Interrupted::Engine(error)
+    }
+}
+
+/// The work that a scan may still do.
+#[derive(Debug)]
+pub(crate) struct Budget {
+    /// `None` on an async worker, which allows a single step.
+    deadline: Option<Instant>,
+    step_bytes: usize,
+}
+
+impl Budget {
+    /// For a scan on an async worker.
+    pub(crate) fn inline() -> Budget {
+        Budget {
+            deadline: None,
+            step_bytes: 0,
+        }
+    }
+
+    /// For a scan on a blocking thread.
+    pub(crate) fn until(deadline: Instant) -> Budget {
+        Budget {
+            deadline: Some(deadline),
+            step_bytes: 0,
+        }
+    }
+
+    /// Accounts for one record with so many bytes of key and value.
+    pub(crate) fn spend(&mut self, bytes: usize) -> Result<(), Interrupted> {
+        self.step_bytes += bytes + RECORD_OVERHEAD_BYTES;
+        if self.step_bytes <= STEP_BYTES {
+            return Ok(());
+        }
+        self.step_bytes = 0;
+        match self.deadline {
+            None => Err(Interrupted::TooLong),
+            Some(deadline) if Instant::now() >= deadline => Err(Interrupted::Deadline),
+            Some(_) => Ok(()),
+        }
+    }
+}

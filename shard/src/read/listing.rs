@@ -1,0 +1,64 @@
+//! Serves a listing from a snapshot of the replica's state.
+
+use caucus_api::shard::List;
+use caucus_api::{Failure, ReplyBody};
+use caucus_engine::keys;
+
+use super::budget::{Budget, Interrupted};
+use super::{ReadJob, Reads, engine_failure, list};
+use crate::state;
+use crate::state::versions::{self, ReadAt};
+
+impl Reads {
+    /// The response and the highest revision in it; `None` if the listing must be repeated on a blocking thread.
+    pub(super) fn list(
+        &self,
+        list: &List,
+        job: &ReadJob,
+        storage: keys::StorageId,
+    ) -> Option<Result<(ReplyBody, u64), Failure>> {
+        let scope = self.replica.published.scope().clone();
+        let asked = match scope.vnodes(&list.vnodes, job.rules_version) {
+            Ok(asked) => asked,
+            Err(failure) => return Some(Err(failure)),
+        };
+        let mut budget = match job.is_long {
+            true => Budget::until(job.deadline),
+            false => Budget::inline(),
+        };
+        let mut read = || {
+            let snapshot = self.replica.group.view().engine().snapshot();
+            let snapshot = snapshot.as_ref();
+            // After the snapshot: it then names every vnode that holds keys in it.
+            let occupied = asked.intersection(&self.replica.published.occupied());
+            let when = match job.what.when() {
+                // Nothing in the snapshot is newer, so the current records are the ones. The published revision lags.
+                ReadAt::Revision(at) if state::highest(snapshot, storage)? <= at => ReadAt::Now,
+                when => when,
+            };
+            let scan =
+                |list: &List| list::list(snapshot, storage, &occupied, list, when, &mut budget);
+            let mut listed = self.pages.list((&scope, storage), list, scan)?;
+            if let Some(vnode) = asked.only().filter(|_| !list.beside.is_empty()) {
+                let found = versions::get(snapshot, storage, vnode, &list.beside, when)?;
+                listed.beside = found.map(Box::new);
+            }
+            Ok(listed)
+        };
+        let mut listed = match read() {
+            Ok(listed) => listed,
+            Err(Interrupted::TooLong) => return None,
+            Err(Interrupted::Deadline) => return Some(Err(Failure::Deadline { unknown: false })),
+            Err(Interrupted::Engine(error)) => return Some(Err(engine_failure(error))),
+        };
+        // Only the listing of one directory counts as load: a scan of the whole store favours no vnode.
+        if let Some(vnode) = asked.only() {
+            self.replica.published.load().read(vnode, &list.start);
+        }
+        listed.compacted = self.replica.published.compacted();
+        let records = listed.items.iter().filter_map(|item| item.record.as_ref());
+        let records = records.chain(listed.beside.as_deref());
+        let revision = records.map(|record| record.mod_revision).max();
+        Some(Ok((ReplyBody::Listed(listed), revision.unwrap_or(0))))
+    }
+}
