@@ -34,6 +34,13 @@ def measured_table(results: Results) -> list[list[str]]:
     return lines
 
 
+def kubernetes_table(results: Results) -> list[list[str]]:
+    """One line for each system; empty unless the search has run."""
+    lines = [[name, f"{result['nodes_passed']:,}", f"{result['nodes_failed']:,}" if result["nodes_failed"] else "-"]
+             for name, result in results.items() if "nodes_passed" in result]
+    return [["system / workload", "most nodes that passed", "fewest that failed"], *lines] if lines else []
+
+
 def target_table(rows: list[Row]) -> list[list[str]]:
     """One line a target."""
     lines = [["target", "measured", "bound", ""]]
@@ -77,12 +84,14 @@ def section(run: dict[str, Any], results: Results, rows: list[Row]) -> str:
 | machine | {run["cores"]} cores and {run["memory_gib"]} GiB of memory for the servers and the load generator together |
 | disk | a synced 4 KiB write takes {run["sync_ms_p50"]:.2f} ms at the median, {run["sync_ms_p99"]:.2f} ms at p99 |
 | servers | three nodes on loopback, all systems up and under load in turns, each with its default durability |
-| clients | {run["clients"]} closed loops over {run["keys"]} keys with values of {run["value_bytes"]} bytes |
+| clients | {run["clients"]} closed loops over {run["keys"]} keys with values of {run["value_bytes"]} bytes by default |
 | connections | one a client over HTTP and for ZooKeeper; {run["grpc_connections"]} for all over gRPC |
 | time | {run["duration_s"]} s measured after {run["warmup_s"]} s of warm-up; the median of {run["rounds"]} round(s) |
 | once | leases, memory, groups and profiles |
 | reads | linearizable in etcd and Caucus; in ZooKeeper what the session's server has |"""
     summary, measurements = markdown(summary_table(rows)), markdown(measured_table(results))
+    if sizes := kubernetes_table(results):
+        measurements += f"\n\n{markdown(sizes)}"
     return f"{BEGIN}\n\n{how}\n\n### Summary\n\n{summary}\n\n### Measurements\n\n{measurements}\n\n{END}"
 
 

@@ -146,9 +146,13 @@ class Etcd(System):
     # Fewer snapshots of the state, and of Go's collections, for more memory.
     TUNING = ("--snapshot-count", "100000")
     COLLECT_PERCENT = "400"
+    # Large values exceed the default quota of 2 GiB. The comparison is of speed, so the quota must not end a run.
+    LARGE_QUOTA_BYTES = 64 << 30
 
-    def __init__(self, name: str, directory: pathlib.Path, program: pathlib.Path, tuned: bool = False) -> None:
+    def __init__(self, name: str, directory: pathlib.Path, program: pathlib.Path, tuned: bool = False,
+                 quota_bytes: int | None = None) -> None:
         super().__init__(name, directory)
+        self.quota = ["--quota-backend-bytes", str(quota_bytes)] if quota_bytes else []
         self.program = program
         self.tuned = tuned
 
@@ -163,7 +167,7 @@ class Etcd(System):
                 str(self.program), "--name", f"n{i}", "--data-dir", str(self.directory / f"n{i}"),
                 "--listen-client-urls", client, "--advertise-client-urls", client,
                 "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
-                "--initial-cluster", cluster, "--initial-cluster-state", "new",
+                "--initial-cluster", cluster, "--initial-cluster-state", "new", *self.quota,
                 *(self.TUNING if self.tuned else ())], environment)
         self.endpoints = [f"{HOST}:{port}" for port in clients]
         for endpoint in self.endpoints:

@@ -8,7 +8,7 @@ use clap::ValueEnum;
 use http::HeaderValue;
 use serde::Serialize;
 
-use super::Error;
+use super::{Error, kubernetes};
 use crate::endpoints::{SignIn, TlsArgs, listed};
 
 /// Load a running cluster and report throughput and latency.
@@ -16,7 +16,8 @@ use crate::endpoints::{SignIn, TlsArgs, listed};
 #[command(after_help = "\
 Examples:
   caucus bench get --endpoints 127.0.0.1:7400 --clients 64 --duration 10s
-  caucus bench put --target etcd-grpc --endpoints 10.0.0.1:2379 -o json")]
+  caucus bench put --target etcd-grpc --endpoints 10.0.0.1:2379 -o json
+  caucus bench kubernetes --nodes 1000 --endpoints 127.0.0.1:7400 --duration 1m")]
 pub(crate) struct Args {
     /// What the clients do.
     #[arg(value_enum)]
@@ -107,6 +108,10 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 16)]
     pub(super) writers: usize,
 
+    /// Options of the kubernetes workload.
+    #[command(flatten)]
+    pub(super) kubernetes: kubernetes::Options,
+
     /// Take it that the keys exist; otherwise each is written once before the load.
     #[arg(long)]
     pub(super) skip_preload: bool,
@@ -151,6 +156,9 @@ pub(super) enum Workload {
     /// Each client has a lease that it keeps alive, while `--writers` write; a write is one operation. Then 10,000
     /// leases with a key each end at once, while they write (gRPC only).
     Leases,
+    /// The open-loop load of a Kubernetes cluster of `--nodes`, over etcd's gRPC API. The exit code is 1 unless all
+    /// latency objectives hold. The cluster's size determines the clients, keys, values and rates.
+    Kubernetes,
 }
 
 /// The system and the protocol under load.
@@ -184,7 +192,8 @@ impl Workload {
             | Workload::List
             | Workload::Watchers
             | Workload::Waiters
-            | Workload::Leases => true,
+            | Workload::Leases
+            | Workload::Kubernetes => true,
             Workload::Put
             | Workload::Get
             | Workload::Mixed
@@ -228,6 +237,7 @@ impl Args {
                 "--endpoints: the benchmark takes credentials from --user, not from a URL",
             );
         }
+        self.validate_kubernetes()?;
         let counts = [
             self.clients,
             self.keys,
@@ -278,6 +288,32 @@ impl Args {
         Ok(self)
     }
 
+    /// Checks the options of the Kubernetes workload, which always uses gRPC.
+    fn validate_kubernetes(&mut self) -> Result<(), Error> {
+        let refuse = |message: &str| Err(Error::Options(message.to_owned()));
+        let options = &self.kubernetes;
+        if self.workload != Workload::Kubernetes {
+            return match options.nodes.is_some() || options.force {
+                true => refuse("--nodes and --force apply only to the kubernetes workload"),
+                false => Ok(()),
+            };
+        }
+        if options.nodes.is_none() {
+            return refuse("the kubernetes workload requires --nodes");
+        }
+        if self.rate.is_some() || self.skip_preload {
+            return refuse("the kubernetes workload has no --rate and no --skip-preload");
+        }
+        if self.duration.is_zero() || options.compact_interval.is_zero() {
+            return refuse("--duration and --compact-interval must be greater than 0");
+        }
+        if matches!(self.target, Target::EtcdJson | Target::Zookeeper) {
+            return refuse("the kubernetes workload requires etcd's gRPC API");
+        }
+        self.target = Target::EtcdGrpc;
+        Ok(())
+    }
+
     /// Connections, after [`Args::validate`].
     pub(super) fn connections(&self) -> usize {
         self.connections.unwrap_or(self.clients)
@@ -290,7 +326,7 @@ impl Args {
 }
 
 /// Reads `8`, `8s`, `500ms` or `2m`.
-fn parse_duration(text: &str) -> Result<Duration, String> {
+pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
     let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
     let count: u64 = digits
         .parse()

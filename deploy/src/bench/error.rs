@@ -19,6 +19,12 @@ pub(crate) enum Error {
     /// Not one request of the measured window was answered well.
     #[error("no request succeeded; first error: {0}")]
     NoAnswer(String),
+    /// The Kubernetes workload would damage existing data.
+    #[error("the store holds keys {0}; use an empty store, or --force")]
+    NotEmpty(String),
+    /// The Kubernetes workload missed these objectives, or has no samples for them.
+    #[error("objectives not met: {}", .0.join(", "))]
+    Unmet(Vec<&'static str>),
     /// A process of `--pids` can't be read.
     #[error("cannot read the usage of process {pid}: {cause}")]
     Process {

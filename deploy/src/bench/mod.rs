@@ -1,6 +1,7 @@
-//! `caucus bench`: a closed-loop load generator.
+//! `caucus bench`: a load generator.
 //!
-//! Every logical client has exactly one request in flight and sends the next one when the answer is
+//! The Kubernetes workload is an open loop with a driver of its own. All other workloads are closed loops:
+//! every logical client has exactly one request in flight and sends the next one when the answer is
 //! there. The same keys and values go to Caucus (HTTP and etcd's gRPC), to etcd (gRPC and JSON
 //! gateway) and to ZooKeeper, so that the numbers compare.
 //!
@@ -16,7 +17,7 @@
 //! Invariant: an answer counts if it arrives inside the measured window, whatever it says; errors
 //! are never part of the latencies or of the throughput.
 //!
-//! Absent on purpose: open-loop load, pipelining, TLS, retries. A failed request is a counted error.
+//! Absent on purpose: pipelining and retries. A failed request is a counted error.
 #![allow(
     clippy::disallowed_methods,
     reason = "a load generator measures with the real clock and runs its own tasks"
@@ -29,6 +30,7 @@ mod error;
 mod etcd_grpc;
 mod http;
 mod keyspace;
+mod kubernetes;
 mod process;
 mod report;
 mod scenario;
@@ -47,20 +49,33 @@ pub(crate) use error::Error;
 /// Runs one benchmark and prints its report to standard output.
 pub(crate) async fn run(args: Args) -> Result<(), Error> {
     let args = Arc::new(args.validate()?);
+    if let Some(nodes) = args.kubernetes.nodes {
+        let report = kubernetes::drive(Arc::clone(&args), nodes).await?;
+        print(args.output, report.to_table(), report.to_json());
+        let unmet = report.unmet();
+        return match unmet.is_empty() {
+            true => Ok(()),
+            false => Err(Error::Unmet(unmet)),
+        };
+    }
     let outcome = match args.workload.is_scenario() {
         true => scenario::drive(&args).await?,
         false => driver::drive(Arc::clone(&args)).await?,
     };
     let report = report::Report::new(&args, &outcome);
-    let text = match args.output {
-        args::Output::Table => report.to_table(),
-        args::Output::Json => report.to_json() + "\n",
-        args::Output::Yaml => Form::Yaml.text(&value_of(&report.to_json())),
-    };
-    // Who doesn't read it doesn't need it.
-    _ = print_bytes(text.as_bytes());
+    print(args.output, report.to_table(), report.to_json());
     match report.requests {
         0 => Err(Error::NoAnswer(report.first_error.unwrap_or_default())),
         _ => Ok(()),
     }
+}
+
+fn print(output: args::Output, table: String, json: String) {
+    let text = match output {
+        args::Output::Table => table,
+        args::Output::Json => json + "\n",
+        args::Output::Yaml => Form::Yaml.text(&value_of(&json)),
+    };
+    // A closed standard output is not an error.
+    _ = print_bytes(text.as_bytes());
 }

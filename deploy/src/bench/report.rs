@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use super::args::{Args, Target, Workload};
 use super::driver::Outcome;
+use super::tally::Tally;
 
 /// Everything that a run has measured, with what it was made of.
 #[derive(Debug, Serialize)]
@@ -43,13 +44,28 @@ pub(super) struct Report {
 
 /// Of whole requests, in microseconds.
 #[derive(Debug, Serialize)]
-struct Latency {
+pub(super) struct Latency {
     mean: f64,
-    p50: u64,
+    pub(super) p50: u64,
     p90: u64,
-    p99: u64,
+    pub(super) p99: u64,
     p999: u64,
-    max: u64,
+    pub(super) max: u64,
+}
+
+impl Latency {
+    /// The quantiles of the successful requests.
+    pub(super) fn of(tally: &Tally) -> Latency {
+        let latency = &tally.latency_us;
+        Latency {
+            mean: latency.mean(),
+            p50: latency.value_at_quantile(0.5),
+            p90: latency.value_at_quantile(0.9),
+            p99: latency.value_at_quantile(0.99),
+            p999: latency.value_at_quantile(0.999),
+            max: latency.max(),
+        }
+    }
 }
 
 /// The processes of `--pids`.
@@ -75,7 +91,6 @@ impl Report {
     pub(super) fn new(args: &Args, outcome: &Outcome) -> Self {
         let tally = &outcome.tally;
         let duration_s = args.duration.as_secs_f64();
-        let latency = &tally.latency_us;
         Report {
             target: args.target,
             workload: args.workload,
@@ -97,14 +112,7 @@ impl Report {
             first_error: tally.first_error.clone(),
             requests_per_s: tally.requests as f64 / duration_s,
             operations_per_s: tally.operations as f64 / duration_s,
-            latency_us: Latency {
-                mean: latency.mean(),
-                p50: latency.value_at_quantile(0.5),
-                p90: latency.value_at_quantile(0.9),
-                p99: latency.value_at_quantile(0.99),
-                p999: latency.value_at_quantile(0.999),
-                max: latency.max(),
-            },
+            latency_us: Latency::of(tally),
             load_cpu_s: outcome.used.own_cpu_seconds,
             servers: servers(outcome),
             figures: outcome.figures.iter().copied().collect(),
@@ -238,7 +246,7 @@ fn name_of(value: &impl clap::ValueEnum) -> String {
         .map_or_else(String::new, |value| value.get_name().to_owned())
 }
 
-fn milliseconds(microseconds: u64) -> String {
+pub(super) fn milliseconds(microseconds: u64) -> String {
     format!("{:.2}", microseconds as f64 / 1000.0)
 }
 
@@ -246,7 +254,6 @@ fn milliseconds(microseconds: u64) -> String {
 mod tests {
     use super::*;
     use crate::bench::process::{Reading, Usage};
-    use crate::bench::tally::Tally;
     use clap::Parser;
     use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A connection that carries many unary gRPC calls: HTTP/2 with a length before each message.
+//! A connection that carries many gRPC calls: HTTP/2 with a length before each message.
 //!
 //! A channel of `tonic` costs the load generator twice as much, and what it uses is missing to the
 //! servers on the same machine. So there is nothing between a call and the stream that carries it.
@@ -17,6 +17,7 @@ use http::{Method, Request, StatusCode, Uri, Version};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::stream::{Incoming, Outgoing};
 use crate::bench::dial::Dial;
 use crate::bench::error::Failure;
 
@@ -24,11 +25,11 @@ use crate::bench::error::Failure;
 const WINDOW_BYTES: u32 = 64 << 20;
 const FRAME_BYTES_MAX: u32 = 256 << 10;
 /// Before a message: one byte says that it isn't compressed, four how long it is.
-const PREFIX_BYTES: usize = 5;
+pub(super) const PREFIX_BYTES: usize = 5;
 
 /// A handle of a connection; a clone is another one.
 #[derive(Clone)]
-pub(super) struct Line {
+pub(in crate::bench) struct Line {
     authority: String,
     authorization: Option<HeaderValue>,
     sender: SendRequest<Bytes>,
@@ -36,7 +37,7 @@ pub(super) struct Line {
 
 impl Line {
     /// Opens a connection, which is served by a task of this thread until the last handle is gone.
-    pub(super) async fn open(dial: &Dial) -> Result<Line, Failure> {
+    pub(in crate::bench) async fn open(dial: &Dial) -> Result<Line, Failure> {
         let stream = dial.connect().await?;
         let mut builder = Builder::new();
         builder
@@ -58,7 +59,7 @@ impl Line {
     }
 
     /// The head of a request to a method.
-    pub(super) fn head(&self, path: &str) -> Result<Request<()>, Failure> {
+    pub(in crate::bench) fn head(&self, path: &str) -> Result<Request<()>, Failure> {
         let uri = Uri::builder()
             .scheme("http")
             .authority(self.authority.as_str())
@@ -77,8 +78,35 @@ impl Line {
         Ok(head)
     }
 
+    /// Begins a streaming call with its first request.
+    pub(in crate::bench) async fn stream(
+        &mut self,
+        head: Request<()>,
+        first: &impl Message,
+    ) -> Result<(Outgoing, Incoming), Failure> {
+        let ready = poll_fn(|context| self.sender.poll_ready(context)).await;
+        ready.map_err(|error| broken(&error))?;
+        let sent = self.sender.send_request(head, false);
+        let (response, requests) = sent.map_err(|error| broken(&error))?;
+        let mut requests = Outgoing(requests);
+        requests.send(first)?;
+        let response = response.await.map_err(|error| broken(&error))?;
+        if response.status() != StatusCode::OK {
+            return Err(Failure::Refused(response.status().to_string()));
+        }
+        // A call that fails at once has its status in the head.
+        if response.headers().contains_key("grpc-status") {
+            succeeded(response.headers())?;
+        }
+        Ok((requests, Incoming::new(response.into_body())))
+    }
+
     /// Makes a call and waits for the whole of its answer.
-    pub(super) async fn call<Q, A>(&mut self, head: &Request<()>, message: &Q) -> Result<A, Failure>
+    pub(in crate::bench) async fn call<Q, A>(
+        &mut self,
+        head: &Request<()>,
+        message: &Q,
+    ) -> Result<A, Failure>
     where
         Q: Message,
         A: Message + Default,
@@ -106,7 +134,7 @@ impl Line {
     }
 }
 
-fn framed(message: &impl Message) -> Bytes {
+pub(super) fn framed(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
     let mut framed = BytesMut::with_capacity(PREFIX_BYTES + length);
     framed.put_u8(0);
@@ -142,7 +170,7 @@ async fn collect(body: &mut RecvStream) -> Result<Bytes, Failure> {
 }
 
 /// The length that a message begins with, and its own.
-fn length_of(mut begin: &[u8]) -> usize {
+pub(super) fn length_of(mut begin: &[u8]) -> usize {
     if begin.len() < PREFIX_BYTES {
         return 0;
     }
@@ -150,7 +178,7 @@ fn length_of(mut begin: &[u8]) -> usize {
     PREFIX_BYTES + begin.get_u32() as usize
 }
 
-fn succeeded(headers: &HeaderMap) -> Result<(), Failure> {
+pub(super) fn succeeded(headers: &HeaderMap) -> Result<(), Failure> {
     let text = |name| {
         let value = headers.get(name).map(HeaderValue::as_bytes);
         String::from_utf8_lossy(value.unwrap_or_default()).into_owned()
@@ -166,7 +194,7 @@ fn succeeded(headers: &HeaderMap) -> Result<(), Failure> {
     }
 }
 
-fn broken(error: &h2::Error) -> Failure {
+pub(super) fn broken(error: &h2::Error) -> Failure {
     Failure::Broken(error.to_string())
 }
 

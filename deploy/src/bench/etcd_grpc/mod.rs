@@ -1,6 +1,7 @@
 //! etcd's own protocol, gRPC: the same program and messages for etcd and for Caucus, which speaks it too.
 
 mod line;
+mod stream;
 
 use std::rc::Rc;
 
@@ -15,7 +16,8 @@ use caucus_etcd::etcdserverpb::{
 use caucus_etcd::etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse};
 use caucus_etcd::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
-use self::line::Line;
+pub(super) use self::line::Line;
+pub(super) use self::stream::{Incoming, Outgoing};
 use super::args::Args;
 use super::dial::Dial;
 use super::error::Failure;
@@ -111,7 +113,7 @@ impl EtcdGrpc {
                 }
             }
             Request::List(listing) => {
-                let asked = list(listing.prefix);
+                let asked = prefix_range(listing.prefix);
                 let answer: RangeResponse = line.call(&heads.range, &asked).await?;
                 let (got, expected) = (answer.kvs.len(), listing.keys);
                 match got == expected {
@@ -167,7 +169,7 @@ fn get(pair: &Pair<'_>) -> RangeRequest {
 }
 
 /// All keys that begin with the prefix, which ends with a slash.
-fn list(prefix: &str) -> RangeRequest {
+pub(super) fn prefix_range(prefix: &str) -> RangeRequest {
     let mut end = prefix.as_bytes().to_vec();
     if let Some(last) = end.last_mut() {
         *last += 1;
@@ -210,7 +212,7 @@ mod tests {
 
     #[test]
     fn a_listing_ends_where_the_prefix_does() {
-        let asked = list("/bench/");
+        let asked = prefix_range("/bench/");
         assert_eq!(&asked.key[..], b"/bench/");
         assert_eq!(&asked.range_end[..], b"/bench0");
     }

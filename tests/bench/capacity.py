@@ -1,0 +1,87 @@
+"""The search for the largest Kubernetes cluster whose load a system carries within all objectives."""
+
+import dataclasses
+import json
+import pathlib
+import subprocess
+from collections.abc import Sequence
+
+from systems import System
+from targets import Measurement
+
+# The limit of `caucus bench kubernetes --nodes`.
+NODES_MAX = 200_000
+# The search ends when the smallest failing size is within this factor of the largest passing one.
+PRECISION = 1.1
+# The time that a trial may take beyond its load: a constant, and the preload's share for each node.
+MARGIN_S = 300
+PRELOAD_S_PER_NODE = 0.2
+
+
+@dataclasses.dataclass
+class Search:
+    """Doubles the size until a trial fails, then bisects."""
+
+    first: int
+    limit: int
+    passed: int = 0
+    failed: int | None = None
+    trials: list[Measurement] = dataclasses.field(default_factory=list)
+
+    def next_size(self) -> int | None:
+        """The nodes of the next trial, or None when the search is complete."""
+        if self.failed is None:
+            return min(2 * self.passed or self.first, self.limit) if self.passed < self.limit else None
+        if self.failed <= max(self.passed * PRECISION, self.passed + 1):
+            return None
+        return (self.passed + self.failed) // 2
+
+    def record(self, measured: Measurement) -> None:
+        self.trials.append(measured)
+        if measured["passed"]:
+            self.passed = measured["nodes"]
+        else:
+            self.failed = measured["nodes"]
+
+    def result(self) -> Measurement:
+        """`nodes_max` is absent until a failed trial bounds it: the search's limit is not the system's."""
+        bounded = self.failed is not None and self.next_size() is None
+        return {"nodes_passed": self.passed, "nodes_failed": self.failed, "trials": self.trials,
+                **({"nodes_max": self.passed} if bounded else {})}
+
+
+def trial(binary: pathlib.Path, system: System, nodes: int, duration_s: float, warmup_s: float,
+          more: Sequence[str] = ()) -> Measurement:
+    """Runs the workload once. A run without a report, such as one whose preload fails, is a failed trial."""
+    command = [
+        str(binary), "bench", "kubernetes", "--nodes", str(nodes), "--output", "json",
+        "--endpoints", ",".join(system.endpoints), "--pids", ",".join(map(str, system.pids())),
+        "--duration", f"{duration_s * 1000:.0f}ms", "--warmup", f"{warmup_s * 1000:.0f}ms", *more]
+    limit_s = duration_s + warmup_s + MARGIN_S + nodes * PRELOAD_S_PER_NODE
+    try:
+        done = subprocess.run(command, capture_output=True, text=True, timeout=limit_s, check=False)
+    except subprocess.TimeoutExpired:
+        return {"nodes": nodes, "passed": False, "objectives": [], "error": f"no report after {limit_s:.0f} s"}
+    if not done.stdout:
+        return {"nodes": nodes, "passed": False, "objectives": [], "error": done.stderr.strip()}
+    measured: Measurement = json.loads(done.stdout)
+    return measured
+
+
+def outcome(measured: Measurement) -> str:
+    """One line: passed, or the reasons why not."""
+    reasons = [measured["error"]] if "error" in measured else []
+    for objective in measured["objectives"]:
+        if objective["failures"]:
+            reasons.append(f"{objective['name']}: {objective['failures']} failures ({objective['first_error']})")
+        elif not objective["samples"]:
+            reasons.append(f"{objective['name']}: not measured")
+        elif objective["verdict"] != "held":
+            reasons.append(f"{objective['name']}: p99 {objective['latency_us']['p99'] / 1000:,.0f} ms")
+    return "; ".join(reasons) or "passed"
+
+
+def is_complete(measured: Measurement) -> bool:
+    """Whether every objective has samples and no failure, whatever its latency."""
+    objectives = measured["objectives"]
+    return bool(objectives) and all(objective["samples"] and not objective["failures"] for objective in objectives)

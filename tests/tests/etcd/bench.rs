@@ -1,0 +1,52 @@
+//! `caucus bench kubernetes` with a small cluster. Latencies depend on the machine, so only counts are asserted.
+
+use caucus_tests::process::{run, run_at};
+use caucus_tests::{Cluster, Options, kv};
+use serde_json::Value;
+
+const BENCH: &str = "bench kubernetes --nodes 10 --duration 2s --warmup 0 --page-size 100";
+
+#[test]
+fn the_kubernetes_workload_measures_every_objective_and_protects_existing_keys() {
+    let cluster = Cluster::start(Options::nodes(1));
+    let bench = |more: &str| run_at(&cluster.endpoints(), format!("{BENCH} {more}").as_str());
+
+    let finished = bench("-o json");
+    let report: Value = serde_json::from_str(&finished.stdout)
+        .unwrap_or_else(|error| panic!("{error}: {finished:?}"));
+    let objectives = report["objectives"].as_array().expect("objectives");
+    assert_eq!(objectives.len(), 6);
+    for objective in objectives {
+        assert_eq!(objective["failures"], 0, "{objective}");
+        assert!(objective["samples"].as_u64() > Some(0), "{objective}");
+    }
+    let samples = |index: usize| objectives[index]["samples"].as_u64().expect("a count");
+    assert_eq!(samples(1), 3 * samples(0), "one event per API server");
+    // The list can fall between the deletion of a pod and the creation of its successor.
+    let pods = report["pods_listed"].as_u64().expect("a count");
+    assert!((298..=300).contains(&pods), "{pods}");
+    let held = objectives.iter().all(|one| one["verdict"] == "held");
+    assert_eq!(report["passed"], held);
+    assert_eq!(finished.code, Some(i32::from(!held)));
+
+    bench("-o json").fails(1, &["below /bench/", "--force"]);
+    bench("--key-prefix /other").fails(1, &["outside /other/", "--force"]);
+    assert!(kv::list(&mut cluster.client(1), "/other/").is_empty());
+
+    let forced = bench("--force");
+    assert!(forced.stdout.contains("pod_list"), "{forced:?}");
+    assert!(!forced.stdout.contains("first error"), "{forced:?}");
+}
+
+#[test]
+fn invalid_kubernetes_options_fail_before_connecting() {
+    for (options, message) in [
+        ("kubernetes", "requires --nodes"),
+        ("kubernetes --nodes 1 --rate 5", "no --rate"),
+        ("kubernetes --nodes 1 --duration 0", "greater than 0"),
+        ("kubernetes --nodes 1 --target zookeeper", "gRPC"),
+        ("put --nodes 1", "only to the kubernetes workload"),
+    ] {
+        run(&format!("bench {options} --endpoints 127.0.0.1:1")).fails(1, &[message]);
+    }
+}
