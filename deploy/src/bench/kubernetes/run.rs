@@ -229,8 +229,8 @@ async fn measure(run: &Rc<Run>) -> Result<(Duration, Reading), Error> {
     Ok((measured, after?.since(&before?)))
 }
 
-/// Compacts periodically, each time up to the revision of the time before. The first compaction is at most half of the
-/// window after its begin, so that every run has one.
+/// Compacts periodically, each time up to the revision of the time before. The first compaction is due
+/// halfway through the window at the latest, so that every run has one.
 async fn compact(run: &Run, mut revision: i64) -> Result<(), Failure> {
     let (client, quarter) = (&run.servers[0].client, run.args.duration / 4);
     let interval = run.args.kubernetes.compact_interval;
