@@ -20,6 +20,10 @@ x-node: &node
 x-settings: &settings
   CAUCUS_LISTEN_CLIENT: 0.0.0.0:7400
   CAUCUS_LISTEN_PEER: 0.0.0.0:7401
+  # The nodes share one machine, so each sizes its caches for 1 GiB at most.
+  CAUCUS_NODE_MEMORY_BYTES: "1073741824"
+  # Replaced and deleted values stay readable for four hours.
+  CAUCUS_HISTORY_KEEP_SECONDS: "14400"
   # A container whose volume was deleted joins under a new number and replaces its former node.
   CAUCUS_CLUSTER_REJOIN_AFTER_DATA_LOSS: "true"
   CAUCUS_CLUSTER_INITIAL_PLACEMENT: >-

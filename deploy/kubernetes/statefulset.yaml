@@ -76,6 +76,14 @@ spec:
                   fieldPath: metadata.labels['topology.kubernetes.io/zone']
             - name: CAUCUS_NODE_DATA_DIR
               value: /var/lib/caucus/data
+            # Caches follow the memory request. The pod has no limit, so they would otherwise follow the whole machine.
+            - name: CAUCUS_NODE_MEMORY_BYTES
+              valueFrom:
+                resourceFieldRef:
+                  resource: requests.memory
+            # Replaced and deleted values stay readable for four hours.
+            - name: CAUCUS_HISTORY_KEEP_SECONDS
+              value: "14400"
             - name: CAUCUS_LISTEN_CLIENT
               value: 0.0.0.0:7400
             - name: CAUCUS_LISTEN_PEER

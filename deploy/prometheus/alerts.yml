@@ -103,6 +103,17 @@ groups:
         annotations:
           summary: "The disk of node {{ $labels.instance }} is full within four hours"
           runbook_url: docs/monitoring.md#caucusdiskfillsup
+      - alert: CaucusHistoryLarge
+        expr: >-
+          caucus_engine_history_bytes{job="caucus"} >= 128 * 1024 * 1024 and (
+          caucus_engine_history_bytes > (caucus_engine_free_bytes - caucus_engine_reserve_bytes) / 2 or
+          (caucus_engine_history_bytes > 10 * caucus_engine_live_bytes and caucus_node_history_retention == 0))
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "History takes {{ $value | humanize1024 }}B on node {{ $labels.instance }}"
+          runbook_url: docs/monitoring.md#caucushistorylarge
       - alert: CaucusWritesHeldUp
         expr: caucus_engine_stopped_writes{job="caucus"} > 0
         for: 1m

@@ -194,6 +194,57 @@ tests:
       - eval_time: 20m
         alertname: CaucusDiskFillsUp
         exp_alerts: []
+  # a:1 has no retention, b:1 has little free space, and c:1 has neither problem.
+  - interval: 1m
+    input_series:
+      - series: 'caucus_engine_history_bytes{job="caucus",instance="a:1"}'
+        values: "1073741824x20"
+      - series: 'caucus_engine_live_bytes{job="caucus",instance="a:1"}'
+        values: "1000x20"
+      - series: 'caucus_engine_free_bytes{job="caucus",instance="a:1"}'
+        values: "1000000000000x20"
+      - series: 'caucus_engine_reserve_bytes{job="caucus",instance="a:1"}'
+        values: "1000x20"
+      - series: 'caucus_node_history_retention{job="caucus",instance="a:1"}'
+        values: "0x20"
+      - series: 'caucus_engine_history_bytes{job="caucus",instance="b:1"}'
+        values: "1073741824x20"
+      - series: 'caucus_engine_live_bytes{job="caucus",instance="b:1"}'
+        values: "1000x20"
+      - series: 'caucus_engine_free_bytes{job="caucus",instance="b:1"}'
+        values: "1000000000x20"
+      - series: 'caucus_engine_reserve_bytes{job="caucus",instance="b:1"}'
+        values: "1000x20"
+      - series: 'caucus_node_history_retention{job="caucus",instance="b:1"}'
+        values: "1x20"
+      - series: 'caucus_engine_history_bytes{job="caucus",instance="c:1"}'
+        values: "1073741824x20"
+      - series: 'caucus_engine_live_bytes{job="caucus",instance="c:1"}'
+        values: "1000x20"
+      - series: 'caucus_engine_free_bytes{job="caucus",instance="c:1"}'
+        values: "1000000000000x20"
+      - series: 'caucus_engine_reserve_bytes{job="caucus",instance="c:1"}'
+        values: "1000x20"
+      - series: 'caucus_node_history_retention{job="caucus",instance="c:1"}'
+        values: "1x20"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: CaucusHistoryLarge
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: caucus
+              instance: a:1
+            exp_annotations:
+              summary: "History takes 1GiB on node a:1"
+              runbook_url: docs/monitoring.md#caucushistorylarge
+          - exp_labels:
+              severity: warning
+              job: caucus
+              instance: b:1
+            exp_annotations:
+              summary: "History takes 1GiB on node b:1"
+              runbook_url: docs/monitoring.md#caucushistorylarge
   - interval: 15s
     input_series:
       - series: 'caucus_engine_stopped_writes{job="caucus",instance="a:1"}'

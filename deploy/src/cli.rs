@@ -42,8 +42,8 @@ pub(crate) enum Command {
     Watch(watch::Args),
     /// Execute a transaction: if, then, else.
     Txn(txn::Args),
-    /// Let go of what was replaced or deleted up to a revision.
-    Compact(txn::CompactArgs),
+    /// Discard history up to a revision or an age.
+    Compact(crate::compact::Args),
     /// Save a cluster, and look after what was saved.
     #[command(subcommand)]
     Backup(backup::Command),

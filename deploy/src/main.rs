@@ -25,6 +25,7 @@ mod bench;
 mod cert;
 mod cli;
 mod cluster;
+mod compact;
 mod config;
 mod dev;
 mod doctor;
@@ -116,7 +117,7 @@ fn execute(command: Command) -> Result<(), Fatal> {
         Command::Kv(command) => on_one_core(kv::run(command)),
         Command::Txn(args) => on_one_core(txn::run(args)),
         Command::Watch(args) => on_one_core(watch::run(args)),
-        Command::Compact(args) => on_one_core(txn::compact(args)),
+        Command::Compact(args) => on_one_core(compact::run(args)),
         Command::Backup(command) => on_one_core(backup::run(command)),
         Command::Restore(args) => on_one_core(backup::restore(args)),
         Command::Import(command) => on_one_core(import::run(command)),

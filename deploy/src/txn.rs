@@ -1,11 +1,10 @@
-//! `caucus txn`: a transaction from a file, or from short forms on the command line; `caucus compact`.
+//! `caucus txn`: a transaction from a file, or from short forms on the command line.
 
 use std::path::PathBuf;
 
 use hyper::Method;
 use hyper::header::CONTENT_TYPE;
 use serde::Deserialize;
-use serde_json::json;
 use serde_json::value::RawValue;
 
 use crate::ask::AskArgs;
@@ -178,26 +177,6 @@ fn span(key: &str) -> Object {
         Some(prefix) => Object::default().with("prefix", prefix),
         None => of_key(key),
     }
-}
-
-/// Options of `caucus compact`.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  caucus compact 17")]
-pub(crate) struct CompactArgs {
-    /// What was replaced or deleted up to here can't be read any more.
-    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
-    revision: u64,
-
-    #[command(flatten)]
-    target: AskArgs,
-}
-
-/// Lets the past go.
-pub(crate) async fn compact(args: CompactArgs) -> Result<(), Fatal> {
-    let body = json!({ "revision": args.revision }).to_string();
-    let ask = Ask::new(Method::POST, "/v1/compact".to_owned());
-    let ask = ask.header(CONTENT_TYPE, "application/json")?.body(body);
-    args.target.print(&ask).await
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use futures::future::try_join_all;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
+use crate::timeline::Timeline;
 use crate::{Error, Outcome, Reason, Router};
 
 /// The oracle grants no more at a time.
@@ -28,6 +29,8 @@ type Waiting = oneshot::Sender<Result<Revision, Error>>;
 pub(crate) struct Granted {
     waiting: Mutex<Queue>,
     applied: AtomicU64,
+    /// The revisions that had been granted at earlier times.
+    pub(crate) timeline: Timeline,
 }
 
 #[derive(Default)]
@@ -136,14 +139,18 @@ impl Router {
     }
 
     async fn ask_oracle(&self, deadline: Instant) -> Result<Revision, Error> {
+        let last = self.last_granted(deadline).await?;
+        self.note(&last);
+        // So that a read at it needn't ask whether it was granted.
+        self.saw(last.revision);
+        Ok(Revision(last.revision))
+    }
+
+    /// Sends one request to the oracle, without any effect on this router's reads.
+    pub(crate) async fn last_granted(&self, deadline: Instant) -> Result<LastGrantedIs, Error> {
         let question = PlacementRequestBody::LastGranted(LastGranted::default());
         match self.shared.placement.ask(question, deadline).await {
-            Ok(PlacementResponseBody::LastGranted(last)) => {
-                self.note(&last);
-                // So that a read at it needn't ask whether it was granted.
-                self.saw(last.revision);
-                Ok(Revision(last.revision))
-            }
+            Ok(PlacementResponseBody::LastGranted(last)) => Ok(last),
             Ok(_) => Err(unavailable(
                 "the oracle answered another question".to_owned(),
             )),

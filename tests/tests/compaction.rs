@@ -1,9 +1,12 @@
-//! The past is let go of by itself where the configuration says so, and takes no space any more.
+//! History: its size, and its compaction by the configured retention or by age.
+
+use std::time::Duration;
 
 use caucus_tests::metrics::Scrape;
-use caucus_tests::wait::{LIMIT, wait_until};
+use caucus_tests::process::run_at;
+use caucus_tests::wait::{LIMIT, Stopwatch, wait_for, wait_until};
 use caucus_tests::{Cluster, Options, kv};
-use serde_json::json;
+use serde_json::{Value, json};
 
 #[test]
 fn so_many_revisions_are_kept() {
@@ -38,4 +41,81 @@ fn so_many_revisions_are_kept() {
             removed >= 100.0
         });
     }
+}
+
+#[test]
+fn compaction_by_age_keeps_younger_history() {
+    let mut cluster = Cluster::start(Options::nodes(1));
+    let (endpoints, mut client) = (cluster.endpoints(), cluster.client(1));
+    let compact = |keep: &str| run_at(&endpoints, &["compact", "--keep", keep, "-o", "json"]);
+    let revision = |written: Value| written["revision"].as_u64().expect("a number");
+    let status_at = |cluster: &Cluster, revision: u64| {
+        let target = format!("{}?revision={revision}", kv::path("/a/key"));
+        cluster.client(1).get(&target).status
+    };
+    let first = revision(kv::put(&mut client, "/a/key", &json!(1)));
+    let since_first = Stopwatch::start();
+    let second = revision(kv::put(&mut client, "/a/key", &json!(2)));
+
+    compact("1h").fails(1, &["age_unknown", "nothing was compacted", "retry in"]);
+    assert_eq!(status_at(&cluster, first), 200);
+    let done = wait_for("the first value to be two seconds old", LIMIT, || {
+        let response = client
+            .post("/v1/compact", &json!({"keep_seconds": 2}))
+            .json();
+        (response["compacted"].as_u64() >= Some(second)).then_some(response)
+    });
+    assert!(since_first.elapsed() >= Duration::from_secs(2));
+    assert!(done["kept_seconds"].as_u64() >= Some(2), "{done}");
+    assert_eq!(status_at(&cluster, first), 410);
+    wait_until("nothing to be left to discard", LIMIT, || {
+        compact("2s").json()["advanced"] == false
+    });
+
+    let both = json!({"revision": second, "keep_seconds": 0});
+    assert_eq!(
+        client.post("/v1/compact", &both).problem_code(),
+        "invalid_request"
+    );
+    assert_eq!(compact("1").code, Some(2));
+
+    // A restart loses the samples, and the node does not guess.
+    kv::put(&mut client, "/a/key", &json!(3));
+    cluster.kill(1);
+    cluster.revive(1);
+    cluster.await_ready(1);
+    let two_endpoints = format!("{endpoints},{endpoints}");
+    run_at(&two_endpoints, "compact --keep 1h").says(1, &["age_unknown", "trying another node"]);
+    assert_eq!(status_at(&cluster, second), 200);
+    assert_eq!(compact("0s").json()["advanced"], true);
+    assert_eq!(status_at(&cluster, second), 410);
+}
+
+#[test]
+fn metrics_show_history_apart_from_live_data() {
+    const MIB: f64 = 1_048_576.0;
+    // The memtables of so small a node are flushed after 1 MiB, and the estimates cover only flushed data.
+    let cluster = Cluster::start(Options::nodes(1).set("node.memory_bytes=16777216"));
+    let mut client = cluster.client(1);
+    let metric = |name| Scrape::of(&mut cluster.client(1)).sum(name, &[]);
+    assert_eq!(metric("caucus_node_memory_bytes"), 16.0 * MIB);
+    assert_eq!(
+        metric("caucus_engine_block_cache_capacity_bytes"),
+        4.0 * MIB
+    );
+    assert_eq!(metric("caucus_node_history_retention"), 0.0);
+    // The value does not compress well.
+    let words = (1..4000_u64).map(|n| format!("{:x}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15)));
+    let value = json!(words.collect::<String>());
+    for n in 0..10 {
+        kv::put(&mut client, &format!("/a/{n}"), &value);
+    }
+    wait_until("history to reach the data files", LIMIT, || {
+        for _ in 0..20 {
+            kv::put(&mut client, "/a/key", &value);
+        }
+        metric("caucus_engine_history_bytes") > 3.0 * MIB
+    });
+    let live = metric("caucus_engine_live_bytes");
+    assert!(live > 0.2 * MIB && live < 2.0 * MIB, "{live}");
 }

@@ -48,6 +48,7 @@ fn a_cluster_is_well_until_something_is_wrong() {
         "clocks",
         "balance",
         "disk space",
+        "history",
         "open files",
         "requests",
     ] {

@@ -14,6 +14,7 @@
 
 mod checked;
 mod load;
+mod memory;
 mod secrets;
 mod tls;
 mod validate;
@@ -29,6 +30,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use checked::Checked;
 pub(crate) use load::{Error, Layers, surroundings};
+pub(crate) use memory::{MemoryPlan, memory_share};
 pub(crate) use secrets::redact;
 pub(crate) use tls::{PeerTls, Tls};
 
@@ -91,6 +93,8 @@ pub(crate) struct Node {
     pub(crate) roles: Vec<Role>,
     /// Threads of the runtime; 0: one for each core.
     pub(crate) threads: u32,
+    /// A cap on the memory that the caches are sized for; 0: none.
+    pub(crate) memory_bytes: u64,
     /// Whether memory may come in transparent huge pages.
     pub(crate) huge_pages: bool,
 }
@@ -212,11 +216,11 @@ pub(crate) struct Raft {
 pub(crate) struct Storage {
     /// The engine.
     pub(crate) engine: Engine,
-    /// Memory for blocks read from disk.
+    /// Memory for blocks read from disk; 0: see [`MemoryPlan`].
     pub(crate) block_cache_bytes: usize,
-    /// Size of a memtable.
+    /// Size of a memtable; 0: see [`MemoryPlan`].
     pub(crate) write_buffer_bytes: usize,
-    /// Memory for all memtables.
+    /// Memory for all memtables; 0: see [`MemoryPlan`].
     pub(crate) write_buffers_bytes: usize,
     /// Free space kept for essential writes.
     pub(crate) free_space_reserve_bytes: u64,

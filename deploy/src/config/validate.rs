@@ -13,7 +13,7 @@ use http::uri::Authority;
 
 use super::{
     Backup, Balance, Checked, Cluster, Config, Http, Listen, Node, Raft, Role, Storage, Traces,
-    Zookeeper,
+    Zookeeper, memory,
 };
 
 const MIB: usize = 1 << 20;
@@ -195,6 +195,14 @@ impl Node {
         if self.threads > THREADS_MAX {
             return Err(format!("node.threads: at most {THREADS_MAX}"));
         }
+        if self.memory_bytes > 0 {
+            within(
+                "node.memory_bytes",
+                self.memory_bytes,
+                memory::BYTES_MIN,
+                u64::MAX,
+            )?;
+        }
         short_name("node.zone", &self.zone)?;
         short_name("node.name", &self.name)
     }
@@ -313,24 +321,22 @@ impl Raft {
 
 impl Storage {
     fn validate(&self) -> Result<(), String> {
-        within(
-            "storage.block_cache_bytes",
-            self.block_cache_bytes,
-            MIB,
-            usize::MAX,
-        )?;
-        within(
-            "storage.write_buffer_bytes",
-            self.write_buffer_bytes,
-            MIB,
-            usize::MAX,
-        )?;
-        within(
-            "storage.write_buffers_bytes",
-            self.write_buffers_bytes,
-            self.write_buffer_bytes,
-            usize::MAX,
-        )
+        let buffers_min = self.write_buffer_bytes.max(MIB);
+        for (field, bytes, min) in [
+            ("storage.block_cache_bytes", self.block_cache_bytes, MIB),
+            ("storage.write_buffer_bytes", self.write_buffer_bytes, MIB),
+            (
+                "storage.write_buffers_bytes",
+                self.write_buffers_bytes,
+                buffers_min,
+            ),
+        ] {
+            // 0 derives the size from the node's memory.
+            if bytes > 0 {
+                within(field, bytes, min, usize::MAX)?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -468,6 +474,7 @@ mod tests {
                 "storage.write_buffers_bytes=1",
                 "storage.write_buffers_bytes",
             ),
+            ("node.memory_bytes=512", "node.memory_bytes"),
             ("http.connections_max=0", "http.connections_max"),
             (
                 "etcd.watch_progress_interval_ms=99",

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::Args;
 use crate::cert;
-use crate::config::{Config, Layers, PlacementMember, Role};
+use crate::config::{Config, Layers, PlacementMember, Role, memory_share};
 use crate::fatal::Fatal;
 
 const PORTS_BETWEEN_NODES: u16 = 10;
@@ -96,6 +96,7 @@ fn place(args: &Args, root: &Path, nodes: u32, id: u32) -> Result<Place, Fatal> 
     // More threads than cores would only take turns.
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     config.node.threads = (cores as u32 / nodes).max(1);
+    config.node.memory_bytes = memory_share(nodes);
     config.listen.client = address(args.port, id, 0);
     config.listen.peer = address(args.port, id, 1);
     config.listen.zookeeper = free(address(args.port, id, 2));
@@ -175,6 +176,15 @@ mod tests {
             assert_eq!(last.url(), format!("http://127.0.0.1:{port}"));
             assert_eq!(u32::from(last.config.listen.peer.port()), port + 1);
         }
+    }
+
+    #[test]
+    fn the_nodes_share_the_memory_of_the_machine() {
+        let dir = tempfile::tempdir().unwrap();
+        let places = places(&args(dir.path(), Some(5))).unwrap();
+        let plans = places.iter().map(|place| place.config.memory_plan());
+        let total: u64 = plans.map(|plan| plan.memory_bytes).sum();
+        assert!(total <= Config::default().memory_plan().memory_bytes);
     }
 
     #[test]

@@ -8,6 +8,7 @@
 
 mod cluster;
 mod finding;
+mod history;
 mod machine;
 mod nodes;
 mod samples;

@@ -90,6 +90,8 @@ pub(super) fn examine(nodes: &[Node], is_whole: bool) -> Vec<Finding> {
         return found;
     }
     found.extend(clocks(&told));
+    let samples = told.iter().map(|(number, told)| (*number, &told.span.now));
+    found.extend(super::history::examine(samples));
     for check in CHECKS.iter().filter(|check| is_whole || !check.needs_all) {
         let troubles = told.iter().filter_map(|(number, told)| {
             let (severity, why, remedy) = (check.trouble)(told)?;
@@ -187,7 +189,7 @@ fn space(told: &Told) -> Option<Trouble> {
 /// Whether so many bytes are enough where so many are used.
 pub(super) fn room(left: f64, used: f64) -> Option<Trouble> {
     let remedy =
-        "let go of the past (`caucus compact`, history.keep_seconds), or make the disk larger";
+        "discard history (`caucus compact --keep 1h`, history.keep_seconds), or enlarge the disk";
     if left <= 0.0 {
         let why = "the disk is full: writes are refused".to_owned();
         return Some((Severity::Critical, why, remedy));

@@ -362,6 +362,7 @@ async fn take_clients(
         return;
     }
     let (audit, log) = audit.unzip();
+    let sampler = tokio::spawn(router.clone().sample_revisions());
     let frontend = Frontend::new(router, roles.roster.clone(), audit);
     let checks = tokio::spawn(services::check::run(
         frontend.clone(),
@@ -392,6 +393,7 @@ async fn take_clients(
     };
     serve(client_port, frontend, options, here, shutdown.clone()).await;
     strangers.abort();
+    sampler.abort();
     for ended in [checks.await, trees.await.map(|_| ())] {
         if let Err(error) = ended {
             tracing::warn!(%error, "something did not end cleanly");

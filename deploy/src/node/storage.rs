@@ -27,14 +27,16 @@ pub(super) fn open(
     data_dir: &DataDir,
 ) -> Result<Arc<dyn Engine>, caucus_engine::Error> {
     let storage = &config.storage;
+    let memory = config.memory_plan();
+    super::telemetry::record_settings(&memory, &config.history);
     Ok(match storage.engine {
         config::Engine::Memory => Arc::new(MemoryEngine::new()),
         config::Engine::RocksDb => Arc::new(RocksEngine::open(
             data_dir.store(),
             rocks::Options {
-                block_cache_bytes: storage.block_cache_bytes,
-                write_buffer_bytes: storage.write_buffer_bytes,
-                write_buffers_bytes: storage.write_buffers_bytes,
+                block_cache_bytes: memory.block_cache_bytes,
+                write_buffer_bytes: memory.write_buffer_bytes,
+                write_buffers_bytes: memory.write_buffers_bytes,
                 reserve_bytes: storage.free_space_reserve_bytes,
                 open_files_max: files_max(config),
                 ..rocks::Options::default()

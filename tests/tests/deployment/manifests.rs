@@ -73,6 +73,12 @@ fn compose_brings_files_that_are_there() {
 
 /// The value of a variable in a pod, with those before it filled in.
 fn value(variable: &Value, pod: u32, before: &[(String, String)]) -> String {
+    if variable["valueFrom"]["resourceFieldRef"]["resource"] == "requests.memory" {
+        let container = container();
+        let mib = word(&container["resources"]["requests"]["memory"]).strip_suffix("Mi");
+        let mib: u64 = mib.and_then(|mib| mib.parse().ok()).expect("a size in Mi");
+        return (mib << 20).to_string();
+    }
     let from = &variable["valueFrom"]["fieldRef"]["fieldPath"];
     match from.as_str() {
         Some("metadata.name") => format!("caucus-{pod}"),
@@ -117,6 +123,22 @@ fn pods_request_their_index_as_node_id_without_a_shell() {
     for pod in 1..=4 {
         assert_eq!(pod_config(pod)["node"]["id"].as_integer(), Some(pod.into()));
     }
+}
+
+#[test]
+fn production_configurations_set_a_retention() {
+    let pod = pod_config(1);
+    assert_eq!(pod["node"]["memory_bytes"].as_integer(), Some(512 << 20));
+    let package = text(&deployed("systemd/caucus.toml"));
+    let package: toml::Table = package.parse().expect("it is TOML");
+    for config in [pod, package] {
+        assert_eq!(config["history"]["keep_seconds"].as_integer(), Some(14_400));
+    }
+    let compose = read("docker/compose.yml");
+    assert_eq!(
+        compose["x-settings"]["CAUCUS_HISTORY_KEEP_SECONDS"],
+        "14400"
+    );
 }
 
 /// The kubelet has no client certificate, so it cannot probe a client port with mutual TLS.

@@ -24,6 +24,7 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 
 use self::state::Page;
 pub(super) use self::state::Watched;
+use crate::config::{History, MemoryPlan};
 
 /// Each sample of a histogram takes memory until it is counted; so often that is done, whether or not anybody scrapes.
 const UPKEEP_EVERY: Duration = Duration::from_secs(5);
@@ -37,6 +38,8 @@ caucus_metrics::table! {
     MEMTABLES = describe_gauge "caucus_engine_memtable_bytes" in Bytes;
     /// Memory for cached blocks
     CACHE = describe_gauge "caucus_engine_block_cache_bytes" in Bytes;
+    /// Configured or derived capacity of the block cache
+    CACHE_CAPACITY = describe_gauge "caucus_engine_block_cache_capacity_bytes" in Bytes;
     /// What compaction has still to rewrite
     PENDING = describe_gauge "caucus_engine_pending_compaction_bytes" in Bytes;
     /// Free space of the file system
@@ -67,6 +70,10 @@ caucus_metrics::table! {
     BACKGROUND_ERRORS = describe_counter "caucus_engine_background_errors_total" in Count;
     /// Always 1; the label says which release runs
     BUILD = describe_gauge "caucus_build_info" in Count by "version";
+    /// Memory that the caches are sized for
+    MEMORY = describe_gauge "caucus_node_memory_bytes" in Bytes;
+    /// 1 if history.keep_seconds or history.keep_revisions is set
+    RETENTION = describe_gauge "caucus_node_history_retention" in Count;
     /// When the certificate that a port shows expires, in seconds of Unix time
     EXPIRES = describe_gauge "caucus_tls_certificate_expires_seconds" in Seconds by "port";
 }
@@ -158,6 +165,14 @@ async fn keep_up(recorder: PrometheusHandle) {
         tick.tick().await;
         recorder.run_upkeep();
     }
+}
+
+/// Sets the gauges that are fixed at the start.
+pub(super) fn record_settings(memory: &MemoryPlan, history: &History) {
+    gauge!(MEMORY).set(memory.memory_bytes as f64);
+    gauge!(CACHE_CAPACITY).set(memory.block_cache_bytes as f64);
+    let has_retention = history.keep_seconds > 0 || history.keep_revisions > 0;
+    gauge!(RETENTION).set(f64::from(u8::from(has_retention)));
 }
 
 /// Sets the gauges of the engine.

@@ -3,7 +3,8 @@
 use std::fmt::{Display, Write as _};
 use std::sync::Arc;
 
-use caucus_engine::{Engine, Stats};
+use caucus_engine::keys::{kind_range, state_kind};
+use caucus_engine::{Engine, Space, Stats};
 use caucus_raft::{Group, Host};
 use caucus_ring::GroupId;
 use rustix::process::{Resource, getrlimit};
@@ -20,6 +21,10 @@ pub(in crate::node) struct Watched {
 }
 
 caucus_metrics::table! {
+    /// Estimate of the data files' bytes that hold current keys and values
+    LIVE = describe_gauge "caucus_engine_live_bytes" in Bytes;
+    /// Estimate of the data files' bytes that hold replaced and deleted values, and their index by revision
+    HISTORY = describe_gauge "caucus_engine_history_bytes" in Bytes;
     /// Clock of the machine, in seconds of Unix time
     CLOCK = describe_gauge "caucus_node_time_seconds" in Seconds;
     /// CPU time on all cores
@@ -101,6 +106,7 @@ impl Page {
         if !groups.is_empty() {
             self.leaders(&watched.host, &groups);
             self.proposals(&groups);
+            self.data_sizes(&*watched.engine, &groups);
             self.add(FAILED, failed_proposals(counted));
         }
         self.database(&watched.engine.stats());
@@ -128,6 +134,25 @@ impl Page {
         self.add(COMMITTED, committed);
         self.add(APPLIED, applied);
         self.add(PENDING, pending);
+    }
+
+    /// The engine estimates the sizes from the indexes of its tables, and reads no data.
+    fn data_sizes(&mut self, engine: &dyn Engine, groups: &[Group]) {
+        let bytes = |kind: u8| -> u64 {
+            let ranges = groups
+                .iter()
+                .filter(|group| group.id() != GroupId::PLACEMENT.0);
+            let ranges = ranges.map(|group| kind_range(group.view().storage(), kind));
+            engine
+                .sizes(Space::State, &ranges.collect::<Vec<_>>())
+                .iter()
+                .sum()
+        };
+        self.add(LIVE, bytes(state_kind::CURRENT));
+        self.add(
+            HISTORY,
+            bytes(state_kind::HISTORY) + bytes(state_kind::CHANGES),
+        );
     }
 
     fn database(&mut self, stats: &Stats) {

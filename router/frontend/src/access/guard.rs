@@ -1,6 +1,7 @@
 //! What a frontend does with the store, each only for those who may.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_accounts::{Access, Duty};
@@ -11,7 +12,7 @@ use caucus_api::{Failure, RequestBody, WriteAction};
 use caucus_client::PlacementError;
 use caucus_ring::{ClusterMap, Epoch, GroupId, NodeId, Revision};
 use caucus_router::{
-    Error, IdempotencyKey, Listing, Op, OpAnswer, Page, PlacementFacts, Read, Readiness,
+    AgeLookup, Error, IdempotencyKey, Listing, Op, OpAnswer, Page, PlacementFacts, Read, Readiness,
     RouterOptions, Transacted, Written,
 };
 use tokio::time::Instant;
@@ -209,6 +210,16 @@ impl Frontend {
         let draft = self.draft("skip_revisions", || to.0.into());
         let work = self.shared.router.skip_to(to, deadline);
         self.noted(draft, work.await).await
+    }
+
+    /// The first step of a compaction by age, so it requires the same privilege.
+    pub(crate) async fn revision_at_age(
+        &self,
+        age: Duration,
+        deadline: Instant,
+    ) -> Result<AgeLookup, Error> {
+        self.allow(Asks::Compact, deadline).await?;
+        self.shared.router.revision_at_age(age, deadline).await
     }
 
     pub(crate) async fn compact(&self, revision: Revision, deadline: Instant) -> Result<(), Error> {

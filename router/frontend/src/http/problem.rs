@@ -76,6 +76,8 @@ codes! {
     Lagging "lagging" SERVICE_UNAVAILABLE true "the watch fell behind",
     /// A revision that isn't kept any more.
     Compacted "compacted" GONE false "the revision is compacted",
+    /// The node has not run long enough to map an age to a revision.
+    AgeUnknown "age_unknown" CONFLICT true "no revision is known to be that old",
     /// An Idempotency-Key that another request had before.
     IdempotencyKeyReused "idempotency_key_reused" UNPROCESSABLE_ENTITY false "the idempotency key was given to another request",
     /// A transaction that met an older one.
