@@ -10,6 +10,7 @@ use crate::fatal::Fatal;
 
 /// Options of `caucus compact`.
 #[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("limit").args(["revision", "keep"]).required(true))]
 #[command(after_help = "\
 Examples:
   caucus compact 17
@@ -19,11 +20,11 @@ A node can map an age to a revision only for the time since its start. If no end
 nothing and exits with 1.")]
 pub(crate) struct Args {
     /// Discard the values that were replaced or deleted up to this revision.
-    #[arg(required_unless_present = "keep", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     revision: Option<u64>,
 
     /// Discard only history older than this, such as 90s, 30m, 1h or 7d; 0s discards all history.
-    #[arg(long, value_name = "AGE", conflicts_with = "revision", value_parser = parse_seconds)]
+    #[arg(long, value_name = "AGE", value_parser = parse_seconds)]
     keep: Option<u64>,
 
     #[command(flatten)]

@@ -54,7 +54,8 @@ impl Usage {
             false => "run `caucus compact --keep 1h`, and set history.keep_seconds on all nodes",
         };
         let why = format!("{}; {cause}", self.summary());
-        Some(Finding::warning(CHECK, why, remedy))
+        let remedy = format!("{remedy}; `etcdctl defrag` then frees the space on a node");
+        Some(Finding::warning(CHECK, why, &remedy))
     }
 }
 
