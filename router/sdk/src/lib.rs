@@ -19,7 +19,7 @@
 //!
 //! The client uses `/v1` over HTTP. It fails over from an endpoint that refuses connections, and within a few seconds from one
 //! that is frozen or unreachable. A request that was already sent is repeated only if that is safe: reads, and writes that
-//! carry an idempotency key. Time counts from when a sign of life was *sent*, so a guard says that
+//! carry an idempotency key. Time counts from when a keepalive was *sent*, so a guard says that
 //! it is lost before anybody else can hold it, as long as the clocks run alike.
 //!
 //! Addresses that begin with `https://` are asked through TLS, and must show a certificate that this machine trusts;

@@ -103,7 +103,13 @@ const NODE_FAULTS: [State; 5] = [
         },
         expected: Expected {
             status: "unavailable",
-            problem: Some(("no_quorum", &["placement group", "start a majority"])),
+            problem: Some((
+                "no_quorum",
+                &[
+                    "the placement group has",
+                    "start a majority of nodes 1, 2, 3",
+                ],
+            )),
             isro: "null",
             alerts: &[UNAVAILABLE],
         },

@@ -1,7 +1,6 @@
 //! The first message of a connection: a word from those who look after servers, or the wish for a session.
 
 use std::io;
-
 use std::time::Duration;
 
 use bytes::Bytes;

@@ -170,10 +170,3 @@ fn listed(noun: &str, numbers: impl IntoIterator<Item = u32>) -> String {
     };
     format!("{noun}{plural} {}{more}", shown.join(", "))
 }
-
-fn group_name(group: GroupId) -> String {
-    match group {
-        GroupId::PLACEMENT => "the placement group".to_owned(),
-        id => format!("group {id}"),
-    }
-}

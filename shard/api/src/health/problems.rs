@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use caucus_ring::{Group, GroupId, Node};
 
 use super::view::{Liveness, View, voters};
-use super::{Access, Kind, Problem, Status, group_name, listed};
+use super::{Access, Kind, Problem, Status, listed};
 use crate::placement::{About, HealthSummary};
 
 /// A smaller lag is normal under load, because reports are up to a second apart.
@@ -16,11 +16,11 @@ impl View<'_> {
     /// All problems, the most severe first.
     pub fn problems(&self) -> Vec<Problem> {
         if !self.has_reports {
-            return vec![no_quorum(self.map.placement())];
+            return no_quorum([self.map.placement()]);
         }
         let groups = self.groups();
         let without_quorum = groups.filter(|group| !self.has_quorum(group));
-        let mut found: Vec<Problem> = without_quorum.map(no_quorum).collect();
+        let mut found = no_quorum(without_quorum);
         for node in self.map.nodes() {
             found.extend(self.silence(node));
             if let Some(about) = self.about(node.id) {
@@ -227,21 +227,34 @@ fn of_report(node: &Node, about: &About) -> Vec<Problem> {
     found
 }
 
-fn no_quorum(group: &Group) -> Problem {
-    let effect = match group.id {
-        GroupId::PLACEMENT => "all writes fail",
-        _ => "requests for its keys fail",
-    };
-    let name = group_name(group.id);
-    let nodes = listed("node", voters(group).map(|voter| voter.node.0));
-    Problem {
-        status: Status::Unavailable,
-        kind: Kind::NoQuorum,
-        problem: format!("{name} has no leader with a quorum: {effect}"),
-        advice: format!(
-            "start a majority of {nodes} and check the network between them; if their disks are lost, restore a backup"
-        ),
+/// One problem for the placement group, and one for the data groups of each set of nodes.
+fn no_quorum<'a>(groups: impl IntoIterator<Item = &'a Group>) -> Vec<Problem> {
+    let mut by_nodes: BTreeMap<(bool, BTreeSet<u32>), Vec<u32>> = BTreeMap::new();
+    for group in groups {
+        let nodes = voters(group).map(|voter| voter.node.0).collect();
+        let holds_data = group.id != GroupId::PLACEMENT;
+        by_nodes
+            .entry((holds_data, nodes))
+            .or_default()
+            .push(group.id.0);
     }
+    let problems = by_nodes.into_iter().map(|((holds_data, nodes), groups)| {
+        let (subject, effect) = match (holds_data, groups.len()) {
+            (false, _) => ("the placement group has".to_owned(), "all writes"),
+            (true, 1) => (listed("group", groups) + " has", "requests for its keys"),
+            (true, _) => (listed("group", groups) + " have", "requests for their keys"),
+        };
+        let nodes = listed("node", nodes);
+        Problem {
+            status: Status::Unavailable,
+            kind: Kind::NoQuorum,
+            problem: format!("{subject} no leader with a quorum: {effect} fail"),
+            advice: format!(
+                "start a majority of {nodes} and check the network between them; if their disks are lost, restore a backup"
+            ),
+        }
+    });
+    problems.collect()
 }
 
 fn degraded(kind: Kind, problem: String, advice: String) -> Problem {
