@@ -21,10 +21,20 @@ async fn elect(cluster: &Cluster, node: u32) {
     until("the last entry", || to.progress().last >= last).await;
     from.hand_over(to.replica()).await.unwrap();
     until("the lead", || to.leadership().here).await;
-    // It takes no command until a majority has answered it.
-    let confirmed = async { while to.confirm().await.is_err() {} };
-    within("its first majority", confirmed).await;
-    assert_eq!(cluster.leader(1).await, node);
+    assert_eq!(confirmed_leader(cluster).await, node);
+}
+
+/// Returns the leader of group 1 once a quorum has acknowledged it. A new leader rejects proposals until then.
+async fn confirmed_leader(cluster: &Cluster) -> u32 {
+    let confirmed = async {
+        loop {
+            let leader = cluster.leader(1).await;
+            if cluster.group(1, leader).confirm().await.is_ok() {
+                return leader;
+            }
+        }
+    };
+    within("a confirmed leader", confirmed).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -101,7 +111,7 @@ async fn writes_over_a_change_of_leaders_are_applied_once() {
     if cluster.leader(1).await == before {
         elect(&cluster, next).await;
     }
-    let leader = cluster.leader(1).await;
+    let leader = confirmed_leader(&cluster).await;
     assert_ne!(leader, before);
     for (key, put) in &all {
         let again = outcome(cluster.send(leader, put.clone()).reply().await);
