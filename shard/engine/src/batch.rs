@@ -41,6 +41,7 @@ pub struct WriteBatch {
     ops: Vec<Op>,
     size_bytes: usize,
     puts: usize,
+    freed_bytes: u64,
     essential: bool,
     unlogged: bool,
     /// Whether an operation is one of [`Space::Log`].
@@ -87,6 +88,17 @@ impl WriteBatch {
         self.ops.push(Op::DeleteRange { space, start, end });
     }
 
+    /// Declares that the batch deletes about so many bytes of long-lived records. The engine uses the sum to decide when a
+    /// compaction would return enough disk space.
+    pub fn frees(&mut self, bytes: u64) {
+        self.freed_bytes += bytes;
+    }
+
+    /// The sum of the bytes passed to [`frees`](Self::frees).
+    pub fn freed_bytes(&self) -> u64 {
+        self.freed_bytes
+    }
+
     /// Add the operations of `other` after these. The result is essential if either was: to
     /// refuse a vote because it shares a batch with a user's entry would be the worse mistake. It is
     /// logged if either was.
@@ -96,6 +108,7 @@ impl WriteBatch {
         self.is_in_log |= other.is_in_log;
         self.size_bytes += other.size_bytes;
         self.puts += other.puts;
+        self.freed_bytes += other.freed_bytes;
         self.ops.extend(other.ops);
     }
 

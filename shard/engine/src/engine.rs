@@ -3,7 +3,7 @@
 use crate::WriteBatch;
 use crate::error::{Error, Result};
 use bytes::Bytes;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -85,7 +85,21 @@ pub trait Scan {
     /// Go on from `key`: forward at the first key at or after it, in reverse at the last key at
     /// or before it, always within the bounds of the scan. May go back as well.
     fn seek(&mut self, key: &[u8]);
+
+    /// Passes the remaining pairs to `visitor` without copying them, until it breaks or the scan ends. The scan then continues
+    /// after the last visited pair. Visited blocks enter the cache, however many there are: this call is for the key index.
+    fn visit(&mut self, visitor: &mut Visitor<'_>) -> Result<()> {
+        while let Some((key, value)) = self.next()? {
+            if visitor(&key, &value).is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
 }
+
+/// Receives the keys and values of [`Scan::visit`].
+pub type Visitor<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
 /// A consistent view of both spaces that outlives the call that made it. While one lives, the
 /// engine's files stay open and old versions stay on disk.
@@ -119,6 +133,10 @@ pub trait Engine: Reader + Send + Sync + 'static {
     /// long as there is data; needs room for the new files beside the old ones.
     fn compact(&self) -> Result<()>;
 
+    /// Stores the large records of [`Space::State`] in blob files from now on, where compactions do not rewrite them. The call is
+    /// cheap and idempotent. The setting lasts until the engine is closed; existing blob files are always readable.
+    fn enable_blob_files(&self) {}
+
     /// Whether there is room for user writes. Cheap: looked up at most every 100 ms.
     fn space(&self) -> SpaceState;
 
@@ -138,6 +156,8 @@ pub trait Engine: Reader + Send + Sync + 'static {
 pub struct Stats {
     /// Bytes of data files on disk, without the write-ahead log.
     pub disk_bytes: u64,
+    /// The part of `disk_bytes` that records in blob files take, without garbage. [`Engine::sizes`] omits it.
+    pub blob_bytes: u64,
     /// Bytes of the write-ahead log on disk.
     pub wal_bytes: u64,
     /// Bytes of memory for recent writes.

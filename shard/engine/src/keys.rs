@@ -18,6 +18,7 @@
 //!  11 CHANGES  revision u64                                  which keys changed from there on
 //!  12 ATTACHED lease u64 | key                               keys that are attached to a lease
 //!  13 OPEN     lease u64                                     leases that may be attached to here
+//!  14 VALUE    vnode u16 | escaped key | mod revision u64    large values, apart from their records
 //! Space::Log, storage id > 0
 //!   1 LOG_META record u8                                     vote, purged, ...
 //!   2 ENTRY    index u64                                     one log entry
@@ -73,6 +74,8 @@ pub mod state_kind {
     pub const ATTACHED: u8 = 12;
     /// Leases of other groups that keys may be attached to.
     pub const OPEN: u8 = 13;
+    /// Large values, by the revision that wrote them.
+    pub const VALUE: u8 = 14;
 }
 
 /// Kinds in [`Space::Log`](crate::Space::Log).
@@ -233,8 +236,17 @@ pub fn session(storage: StorageId, session: u64) -> Bytes {
 
 /// The value of a user's key that was replaced at a revision. Sorts by vnode, key, revision.
 pub fn history(storage: StorageId, vnode: u16, user_key: &[u8], revision: u64) -> Bytes {
+    versioned(storage, state_kind::HISTORY, vnode, user_key, revision)
+}
+
+/// The large value that was written to a user's key at a revision. Sorts by vnode, key, revision.
+pub fn value(storage: StorageId, vnode: u16, user_key: &[u8], revision: u64) -> Bytes {
+    versioned(storage, state_kind::VALUE, vnode, user_key, revision)
+}
+
+fn versioned(storage: StorageId, kind: u8, vnode: u16, user_key: &[u8], revision: u64) -> Bytes {
     let (vnode, revision) = (vnode.to_be_bytes(), revision.to_be_bytes());
-    let key = |parts: &[&[u8]]| key(storage, state_kind::HISTORY, parts);
+    let key = |parts: &[&[u8]]| key(storage, kind, parts);
     match user_key.contains(&0) {
         true => key(&[&vnode, &escape(user_key), &revision]),
         // Nothing to escape but its end.
@@ -329,7 +341,7 @@ pub fn kind_range(storage: StorageId, kind: u8) -> Range<Bytes> {
     between_prefix(key(storage, kind, &[]))
 }
 
-/// All keys of one vnode, for the kinds where the vnode comes first: CURRENT, HISTORY, VNODE.
+/// All keys of one vnode, for the kinds where the vnode comes first: CURRENT, HISTORY, VALUE, VNODE.
 pub fn vnode_range(storage: StorageId, kind: u8, vnode: u16) -> Range<Bytes> {
     between_prefix(key(storage, kind, &[&vnode.to_be_bytes()]))
 }

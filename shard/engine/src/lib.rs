@@ -60,5 +60,7 @@ pub mod record;
 pub mod rocks;
 
 pub use batch::{Op, WriteBatch};
-pub use engine::{Direction, Engine, Reader, Scan, Snapshot, Space, SpaceState, Stats, SyncDone};
+pub use engine::{
+    Direction, Engine, Reader, Scan, Snapshot, Space, SpaceState, Stats, SyncDone, Visitor,
+};
 pub use error::Error;

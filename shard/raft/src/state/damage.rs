@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_engine::{
-    Direction, Engine, Error, Reader, Scan, Snapshot, Space, SpaceState, Stats, SyncDone,
+    Direction, Engine, Error, Reader, Scan, Snapshot, Space, SpaceState, Stats, SyncDone, Visitor,
     WriteBatch,
 };
 use tokio::sync::watch;
@@ -112,6 +112,10 @@ impl Engine for Watched<dyn Engine> {
         self.inner.compact()
     }
 
+    fn enable_blob_files(&self) {
+        self.inner.enable_blob_files();
+    }
+
     fn space(&self) -> SpaceState {
         self.inner.space()
     }
@@ -137,5 +141,9 @@ impl Scan for WatchedScan<'_> {
 
     fn seek(&mut self, key: &[u8]) {
         self.scan.seek(key);
+    }
+
+    fn visit(&mut self, visitor: &mut Visitor<'_>) -> Result<(), Error> {
+        self.damage.look(self.scan.visit(visitor))
     }
 }

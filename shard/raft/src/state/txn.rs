@@ -16,6 +16,7 @@ pub struct Txn {
     storage: keys::StorageId,
     changes: Changes,
     bytes: usize,
+    freed_bytes: u64,
 }
 
 /// In the order of keys: scans need it, and a batch in order enters the engine faster.
@@ -62,6 +63,7 @@ impl Txn {
             storage,
             changes: Changes::new(),
             bytes: 0,
+            freed_bytes: 0,
         }
     }
 
@@ -111,9 +113,20 @@ impl Txn {
         }
     }
 
+    /// See [`WriteBatch::frees`].
+    pub fn frees(&mut self, bytes: u64) {
+        self.freed_bytes += bytes;
+    }
+
+    /// See [`Engine::enable_blob_files`](caucus_engine::Engine::enable_blob_files).
+    pub fn enable_blob_files(&self) {
+        self.view.engine().enable_blob_files();
+    }
+
     /// Each key once, with its last value.
     pub fn into_batch(self) -> WriteBatch {
         let mut batch = WriteBatch::with_capacity(self.changes.len() + 1);
+        batch.frees(self.freed_bytes);
         for (key, change) in self.changes {
             match change.value {
                 Some(value) => batch.put(Space::State, key.bytes, value),
