@@ -13,8 +13,10 @@ use caucus_api::shard::Compact;
 use caucus_api::{CommandBody, Failure};
 use caucus_engine::{Direction, Engine, Error, Space, WriteBatch, keys};
 use caucus_raft::run_blocking;
+use caucus_ring::Vnode;
 
 use crate::replica::Replica;
+use crate::state::values::Stored;
 use crate::state::{Scope, changes};
 use crate::watch;
 
@@ -148,7 +150,7 @@ pub(crate) fn remove(
                 next = Some(first);
                 break;
             }
-            let mut all = true;
+            let (mut all, bytes) = (true, key.len() + stored.len());
             for change in changes::changed(stored)?.changes {
                 let revision = first.saturating_add(change.offset);
                 looked += 1;
@@ -158,14 +160,14 @@ pub(crate) fn remove(
                 }
                 through = through.max(revision);
                 if change.replaces {
-                    let vnode = routing.vnode(&change.key);
-                    let past = keys::history(storage, vnode.0, &change.key, revision);
-                    batch.delete(Space::State, past);
+                    let place = (routing.vnode(&change.key), &change.key[..], revision);
+                    remove_past(engine, storage, place, &mut batch)?;
                     removed += 1;
                 }
             }
             if all {
                 batch.delete(Space::State, key);
+                batch.frees(bytes as u64);
             }
         }
     }
@@ -177,4 +179,25 @@ pub(crate) fn remove(
         engine.write(batch.essential().unlogged())?;
     }
     Ok((removed, next))
+}
+
+/// Removes the record that was replaced at `until`, with its separately stored value.
+fn remove_past(
+    engine: &dyn Engine,
+    storage: keys::StorageId,
+    (vnode, key, until): (Vnode, &[u8], u64),
+    batch: &mut WriteBatch,
+) -> Result<(), Error> {
+    let at = keys::history(storage, vnode.0, key, until);
+    let Some(stored) = engine.get(Space::State, &at)? else {
+        return Ok(());
+    };
+    batch.frees((at.len() + stored.len()) as u64);
+    batch.delete(Space::State, at);
+    let stored = Stored::decode(vnode, stored)?;
+    if let Some(value) = stored.value_key(storage, key) {
+        batch.frees(stored.packed_bytes().into());
+        batch.delete(Space::State, value);
+    }
+    Ok(())
 }

@@ -49,6 +49,7 @@
 
 mod caller;
 mod compaction;
+mod conversion;
 mod lease;
 mod load;
 mod metrics;

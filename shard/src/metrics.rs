@@ -51,6 +51,10 @@ caucus_metrics::table! {
     MOVED_BYTES = describe_counter "caucus_shard_moved_bytes_total" in Bytes;
     /// Time for which moving vnodes stood still
     MOVE_STILL = describe_histogram "caucus_shard_move_still_seconds" in Seconds;
+    /// Steps of the conversion to format level 7 in groups led here
+    CONVERSION_STEPS = describe_counter "caucus_shard_conversion_steps_total" in Count;
+    /// Estimate of the data that groups led here have yet to convert to format level 7
+    UNCONVERTED = describe_gauge "caucus_shard_unconverted_bytes" in Bytes;
     /// Time from proposing an entry to its answer
     ENTRY_SECONDS = describe_histogram "caucus_shard_entry_seconds" in Seconds;
 }
@@ -83,6 +87,8 @@ pub(crate) struct Meters {
     pub(crate) moved_vnodes: Counter,
     pub(crate) moved_bytes: Counter,
     pub(crate) move_still: Histogram,
+    pub(crate) conversion_steps: Counter,
+    pub(crate) unconverted_bytes: Gauge,
 }
 
 impl Meters {
@@ -115,6 +121,8 @@ impl Meters {
             moved_vnodes: metrics::counter!(MOVED_VNODES),
             moved_bytes: metrics::counter!(MOVED_BYTES),
             move_still: metrics::histogram!(MOVE_STILL),
+            conversion_steps: metrics::counter!(CONVERSION_STEPS),
+            unconverted_bytes: metrics::gauge!(UNCONVERTED),
         }
     }
 }

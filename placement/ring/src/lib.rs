@@ -41,7 +41,7 @@ pub use map::wire;
 pub use map::{
     ClusterMap, DecodeError, Group, GroupState, LEVEL, MapContent, MapError, NextRules, Node,
     PRIVILEGES_LEVEL, PlannedMove, Replica, ReplicaChange, ReplicaRole, Roles, RulesChange,
-    UnderWay, VnodeMove,
+    SEPARATE_VALUES_LEVEL, UnderWay, VnodeMove,
 };
 pub use range::route_range;
 pub use ring::{Ring, RingError, VNODES_DEFAULT, VNODES_MAX, VNODES_MIN};

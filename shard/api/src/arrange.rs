@@ -4,7 +4,7 @@
 use std::cmp::Ordering;
 
 use crate::shard::range_read::{Order, Target};
-use crate::shard::{Filter, Item, RangeRead, Ranged};
+use crate::shard::{Filter, Item, RangeRead, Ranged, Record};
 
 /// Filters, sorts and cuts what was found, in the order in which etcd does it: the limit counts what
 /// the filter leaves. `count` is that of the whole span.
@@ -64,9 +64,12 @@ fn first(range: &RangeRead, items: &mut Vec<Item>) {
 
 /// Whether a record lies within a filter's bounds.
 pub fn passes(filter: &Filter, item: &Item) -> bool {
-    let Some(record) = &item.record else {
-        return true;
-    };
+    let record = item.record.as_ref();
+    record.is_none_or(|record| record_passes(filter, record))
+}
+
+/// Like [`passes`], for a record without its key.
+pub fn record_passes(filter: &Filter, record: &Record) -> bool {
     let within = |value: u64, min: u64, max: u64| value >= min && (max == 0 || value <= max);
     within(record.mod_revision, filter.mod_min, filter.mod_max)
         && within(record.create_revision, filter.create_min, filter.create_max)
@@ -100,7 +103,6 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::shard::Record;
 
     /// `a3` is key `a` at revision 3 with value `3`.
     fn items(text: &str) -> Vec<Item> {

@@ -247,11 +247,11 @@ impl Lessor {
         let mut keys = Vec::with_capacity(found.len());
         for key in found {
             let vnode = routing.vnode(&key);
-            let record = versions::get(reader, storage, vnode, &key, ReadAt::Now);
-            let record = record.map_err(engine_failure)?.unwrap_or_default();
+            let record = versions::find(reader, storage, vnode, &key, ReadAt::Now);
+            let record = record.map_err(engine_failure)?;
             keys.push(AttachedKey {
                 key,
-                lease_grant: record.lease_grant,
+                lease_grant: record.map_or(0, |stored| stored.record.lease_grant),
             });
         }
         Ok(ReplyBody::Attached(Attached { keys, more, left }))

@@ -12,13 +12,12 @@ use caucus_api::txn::lease_step;
 use caucus_api::{CommandBody, Failure, LeaseStepKind, ReplyBody, RequestBody, TxnOp};
 use caucus_raft::run_blocking;
 use caucus_ring::{ClusterMap, VnodeMove};
-use prost::Message;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{AGAIN_AFTER, ASK_WITHIN, Mover, no_placement};
 use crate::read::engine_failure;
-use crate::state::departure::{Departure, Granted};
+use crate::state::departure::{Departure, Granted, unpacked_bytes};
 use crate::txn::TxnCoordinator;
 
 /// The vnodes stand still when no more than this is left to be told.
@@ -284,7 +283,7 @@ impl<'a> Sender<'a> {
             let Some(content) = part.map_err(engine_failure)? else {
                 return Ok((told, bytes));
             };
-            bytes += content.encoded_len();
+            bytes += unpacked_bytes(&content);
             self.send(content).await?;
         }
     }
@@ -299,7 +298,7 @@ impl<'a> Sender<'a> {
             ..content
         };
         self.part += 1;
-        let bytes = content.encoded_len() as u64;
+        let bytes = unpacked_bytes(&content) as u64;
         // The next one is read while the disks have yet to take the last.
         let ahead = if self.pace.is_some() { 1 } else { PARTS_MAX };
         self.arrived(ahead - 1).await?;

@@ -78,7 +78,8 @@ impl Shard {
             let sizes = sizes.await.unwrap_or_default();
             let mut told: HashMap<Vnode, VnodeLoad> = HashMap::new();
             for (vnode, bytes) in vnodes.iter().zip(sizes) {
-                told.entry(vnode).or_default().bytes = bytes;
+                let values = published.value_bytes().get(&vnode).copied();
+                told.entry(vnode).or_default().bytes = bytes + values.unwrap_or(0);
             }
             for Counted {
                 vnode,
@@ -135,7 +136,7 @@ impl Shard {
     }
 }
 
-/// The bytes of what is and was in each vnode.
+/// The bytes of each vnode's current and past records, without separately stored values.
 fn sizes(engine: &dyn Engine, storage: keys::StorageId, vnodes: &VnodeSet) -> Vec<u64> {
     let kinds = [state_kind::CURRENT, state_kind::HISTORY];
     let ranges = vnodes

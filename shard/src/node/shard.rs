@@ -23,6 +23,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::caller::{Caller, queue_is_full};
 use crate::compaction::{self, Compaction};
+use crate::conversion::Conversion;
 use crate::lease::Lessor;
 use crate::metrics::Meters;
 use crate::moves::{Mover, PartOrder, receive};
@@ -352,7 +353,7 @@ impl Shard {
         });
     }
 
-    /// Lets a replica do its part when its group is to have other replicas or other vnodes.
+    /// Lets a replica do its part when its group is to have other replicas, other vnodes or another format.
     fn follow_changes(
         &self,
         replica: &Arc<Replica>,
@@ -374,6 +375,8 @@ impl Shard {
             caught_up: AtomicU64::new(0),
         };
         self.spawn_until(removed, mover.run());
+        let (replica, maps) = (replica.clone(), maps.clone());
+        self.spawn_until(removed, Conversion { replica, maps }.run());
     }
 
     /// From now on requests reach it.

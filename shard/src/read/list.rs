@@ -1,87 +1,105 @@
 //! Listing the keys of a range: the vnodes' keys, merged in key order.
 //!
 //! Keys are stored by vnode, so a range over many vnodes is a merge of one scan a vnode. Scans are
-//! opened for vnodes that may hold keys only, and read as the merge needs them.
+//! opened for vnodes that may hold keys only, and read as the merge needs them. Only the values of the page are read.
 
 use bytes::Bytes;
-use caucus_api::arrange::passes;
+use caucus_api::arrange::record_passes;
 use caucus_api::limits::{PAGE_BYTES_MAX, PAGE_KEYS_MAX};
 use caucus_api::shard::{Item, List, Listed};
-use caucus_engine::{Reader, keys};
-use caucus_ring::VnodeSet;
-use prost::Message;
 
 use super::budget::{Budget, Interrupted};
-use crate::state::record;
-use crate::state::versions::{RangeScan, ReadAt};
+use crate::state::range_scan::{FirstKeys, KeyRange, RangeScan};
+use crate::state::values::Stored;
 
-/// Lists what `list` asks for, in the vnodes asked for.
+/// Lists a range as `list` asks. `known` holds for the range's start; afterwards it holds for the page's.
 pub(crate) fn list(
-    reader: &dyn Reader,
-    storage: keys::StorageId,
-    vnodes: &VnodeSet,
+    range: KeyRange<'_>,
     list: &List,
-    when: ReadAt,
+    known: &mut FirstKeys,
     budget: &mut Budget,
 ) -> Result<Listed, Interrupted> {
+    let mut listed = Listed::default();
+    if list.count_only && !list.hash {
+        let totals = range.count(known, &mut |bytes| budget.spend(bytes))?;
+        (listed.count, listed.bytes) = (totals.keys, totals.bytes);
+        return Ok(listed);
+    }
     let limit = (list.limit as usize).clamp(1, PAGE_KEYS_MAX);
+    let wanted = if list.hash { usize::MAX } else { limit };
+    let mut scan = range.scan(wanted, known)?;
+    let (page, uncounted) = select(&mut scan, (list, limit), &mut listed, budget)?;
+    *known = scan.into_first_keys();
+    if let Some(start) = &uncounted {
+        let rest = KeyRange { start, ..range };
+        listed.count += rest.count(known, &mut |bytes| budget.spend(bytes))?.keys;
+    }
+    for (key, stored) in page {
+        let record = match stored {
+            Some(mut stored) if list.keys_only => {
+                stored.record.value.clear();
+                Some(stored.record)
+            }
+            Some(stored) => Some(stored.load(range.reader, range.storage, &key)?),
+            None => None,
+        };
+        listed.items.push(Item { key, record });
+    }
+    Ok(listed)
+}
+
+/// Keys with their records, or folded prefixes without one.
+type Page = Vec<(Bytes, Option<Stored>)>;
+
+/// Selects the page from the heads, and charges the values that it will need. Also returns the key from which a count is missing.
+fn select(
+    scan: &mut RangeScan<'_>,
+    (list, limit): (&List, usize),
+    listed: &mut Listed,
+    budget: &mut Budget,
+) -> Result<(Page, Option<Bytes>), Interrupted> {
     let bytes_max = match list.bytes_max as usize {
         0 => PAGE_BYTES_MAX,
         asked => asked.min(PAGE_BYTES_MAX),
     };
-    let mut listed = Listed::default();
-    let wanted = match list.count || list.count_only {
-        true => usize::MAX,
-        false => limit,
-    };
-    let range = (&list.start[..], &list.end[..]);
-    let mut scan = RangeScan::open(reader, storage, vnodes, range, when, wanted)?;
-    let mut bytes = 0;
-    while let Some((key, mut record)) = scan.next()? {
-        budget.spend(key.len() + record.value.len())?;
+    let (mut page, mut bytes) = (Page::new(), 0);
+    while let Some((key, stored)) = scan.next()? {
+        budget.spend(key.len() + stored.record.value.len())?;
+        listed.more = page.len() >= limit || (bytes >= bytes_max && !page.is_empty());
+        if listed.more && list.count && !list.hash {
+            return Ok((page, Some(key)));
+        }
         listed.count += 1;
         if list.hash {
-            let hash = record::hash(&key, &record.encode_to_vec()) as u64;
-            listed.hash = listed.hash.wrapping_add(hash);
+            listed.hash = listed.hash.wrapping_add(stored.hash(&key) as u64);
         }
         if list.count_only {
-            listed.bytes += (key.len() + record.value.len()) as u64;
-            continue;
-        }
-        if listed.items.len() >= limit || (bytes >= bytes_max && !listed.items.is_empty()) {
-            listed.more = true;
-            match list.count {
-                true => continue,
-                false => break,
+            listed.bytes += (key.len() + stored.value_bytes()) as u64;
+        } else if listed.more {
+            if !list.count {
+                break;
             }
-        }
-        if let Some(folded) = fold(&key, list) {
-            scan.skip_past(&folded)?;
+        } else if let Some(folded) = fold(&key, list) {
+            scan.skip_past(&folded);
             bytes += folded.len();
-            listed.items.push(Item {
-                key: folded,
-                record: None,
-            });
-            continue;
-        }
-        if list.keys_only {
-            record.value.clear();
-        }
-        let item = Item {
-            key,
-            record: Some(record),
-        };
-        if list
+            page.push((folded, None));
+        } else if list
             .filter
-            .as_ref()
-            .is_none_or(|filter| passes(filter, &item))
+            .is_none_or(|f| record_passes(&f, &stored.record))
         {
-            let value = item.record.as_ref().map_or(0, |record| record.value.len());
-            bytes += item.key.len() + value;
-            listed.items.push(item);
+            let value_bytes = if list.keys_only {
+                0
+            } else {
+                stored.value_bytes()
+            };
+            if stored.is_separate() {
+                budget.spend(value_bytes)?;
+            }
+            bytes += key.len() + value_bytes;
+            page.push((key, Some(stored)));
         }
     }
-    Ok(listed)
+    Ok((page, None))
 }
 
 /// The common prefix that stands for a key, up to and with the delimiter.

@@ -6,14 +6,15 @@ use std::sync::Arc;
 use caucus_api::shard::Record;
 use caucus_engine::memory::MemoryEngine;
 use caucus_engine::rocks::{Options, RocksEngine};
-use caucus_engine::{Engine, WriteBatch};
+use caucus_engine::{Engine, Reader, WriteBatch, keys};
 use proptest::prelude::*;
 use prost::Message;
 
 use caucus_engine::Space;
-use caucus_ring::Vnode;
+use caucus_ring::{Vnode, VnodeSet};
 
 use super::*;
+use crate::state::versions::ReadAt;
 
 const STORAGE: keys::StorageId = 3;
 
@@ -25,14 +26,17 @@ fn unbounded(
     when: ReadAt,
 ) -> Result<Listed, Interrupted> {
     let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(3600);
-    list(
+    let range = KeyRange {
         reader,
         storage,
         vnodes,
-        asked,
+        start: &asked.start,
+        end: &asked.end,
         when,
-        &mut Budget::until(deadline),
-    )
+        routing: None,
+    };
+    let mut budget = Budget::until(deadline);
+    list(range, asked, &mut FirstKeys::new(), &mut budget)
 }
 
 /// Users' keys with the vnode that each lies in, and their values' lengths.

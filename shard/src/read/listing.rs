@@ -7,6 +7,7 @@ use caucus_engine::keys;
 use super::budget::{Budget, Interrupted};
 use super::{ReadJob, Reads, engine_failure, list};
 use crate::state;
+use crate::state::range_scan::{FirstKeys, KeyRange};
 use crate::state::versions::{self, ReadAt};
 
 impl Reads {
@@ -36,8 +37,18 @@ impl Reads {
                 ReadAt::Revision(at) if state::highest(snapshot, storage)? <= at => ReadAt::Now,
                 when => when,
             };
-            let scan =
-                |list: &List| list::list(snapshot, storage, &occupied, list, when, &mut budget);
+            let scan = |list: &List, known: &mut FirstKeys| {
+                let range = KeyRange {
+                    reader: snapshot,
+                    storage,
+                    vnodes: &occupied,
+                    start: &list.start,
+                    end: &list.end,
+                    when,
+                    routing: scope.routing.as_ref(),
+                };
+                list::list(range, list, known, &mut budget)
+            };
             let mut listed = self.pages.list((&scope, storage), list, scan)?;
             if let Some(vnode) = asked.only().filter(|_| !list.beside.is_empty()) {
                 let found = versions::get(snapshot, storage, vnode, &list.beside, when)?;

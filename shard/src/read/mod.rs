@@ -6,10 +6,10 @@
 //!
 //! What needs no confirmation is in `unconfirmed`.
 
-mod budget;
-mod list;
+pub(crate) mod budget;
+pub(crate) mod list;
 mod listing;
-mod paging;
+pub(crate) mod paging;
 mod unconfirmed;
 
 use std::sync::Arc;
@@ -31,7 +31,7 @@ use crate::caller::Caller;
 use crate::replica::Replica;
 use crate::state::Scope;
 use crate::state::txn::{self, ReadWriteSet, Trouble, View};
-use crate::state::versions::{self, ReadAt};
+use crate::state::versions::{self, Needs, ReadAt};
 use crate::watch;
 use crate::write::inflight::{Settled, Wait};
 
@@ -353,13 +353,14 @@ impl Reads {
         self.replica.published.load().read(vnode, &get.key);
         let view = self.replica.group.view();
         let (mut beside, mut found) = (None, None);
+        let needs = |key: &Bytes| Needs::value_if(!get.head || *key == get.beside);
         if when == ReadAt::Now {
             let engine = &**view.engine();
             let records = self.replica.published.records();
             let read = |key: &Bytes| {
-                records.get(storage, key, || {
-                    versions::get(engine, storage, vnode, key, when)
-                })
+                let find = || versions::read(engine, (storage, vnode), key, when, needs(key));
+                let found = records.get(storage, key, find)?;
+                Ok(found.map(|found| found.record))
             };
             if !get.beside.is_empty() {
                 beside = read(&get.beside).map_err(engine_failure)?;
@@ -377,8 +378,8 @@ impl Reads {
             None => {
                 let snapshot = view.engine().snapshot();
                 let read = |key: &Bytes| {
-                    let found = versions::get(snapshot.as_ref(), storage, vnode, key, when);
-                    found.map_err(engine_failure)
+                    let found = versions::read(&*snapshot, (storage, vnode), key, when, needs(key));
+                    Ok::<_, Failure>(found.map_err(engine_failure)?.map(|found| found.record))
                 };
                 if !get.beside.is_empty() {
                     beside = read(&get.beside)?;

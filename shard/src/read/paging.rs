@@ -1,4 +1,4 @@
-//! Counts for paged listings, at a total cost that is linear in the range.
+//! Paged listings at a total cost that is linear in the range.
 //!
 //! Every page of etcd's `Range` reports the number of remaining keys. The keys at a revision never change, so the replica
 //! remembers how many lie beyond each page that it served. A page that starts within a remembered one counts only the overlap.
@@ -7,6 +7,8 @@
 //!   remembered page   start ├───────────────┤ end     beyond ──▶
 //!   next request                     start ├─┤ overlap + beyond = count
 //! ```
+//!
+//! The replica also remembers the first key of each vnode, so that a page over many vnodes reads only those that it reaches.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -15,14 +17,24 @@ use bytes::Bytes;
 use caucus_api::shard::{List, Listed};
 
 use super::budget::Interrupted;
+use crate::state::range_scan::FirstKeys;
 
 /// The pages that a replica remembers. A listing needs only its latest one.
 const PAGES_MAX: usize = 128;
+/// The listings over several vnodes whose first keys a replica remembers.
+const LISTINGS_MAX: usize = 16;
 
 /// The recent pages of one replica.
 #[derive(Debug)]
-pub(crate) struct Pages<S>(Mutex<VecDeque<Page<S>>>);
+pub(crate) struct Pages<S> {
+    counts: Recent<S, Count>,
+    first_keys: Recent<S, FirstKeys>,
+}
 
+/// Findings, oldest first.
+type Recent<S, T> = Mutex<VecDeque<(Page<S>, T)>>;
+
+/// The request that a finding came from.
 #[derive(Debug)]
 struct Page<S> {
     /// The replica's vnodes at the time. A scan that overlapped a change of them may have missed keys.
@@ -32,33 +44,82 @@ struct Page<S> {
     vnodes: Bytes,
     range_end: Bytes,
     start: Bytes,
+}
+
+#[derive(Debug, Clone)]
+struct Count {
     /// The successor of the page's last key.
     end: Bytes,
-    /// The number of keys from `end` to `range_end`.
+    /// The number of keys from `end` to the end of the range.
     beyond: u64,
+}
+
+/// The state that a listing reads: the replica's vnodes and its storage id.
+type State<'a, S> = (&'a Arc<S>, u32);
+
+impl<S> Page<S> {
+    fn new((scope, storage): State<'_, S>, list: &List) -> Page<S> {
+        Page {
+            scope: scope.clone(),
+            storage,
+            revision: list.revision,
+            // Copies: these are slices of a much larger frame.
+            vnodes: Bytes::copy_from_slice(&list.vnodes),
+            range_end: Bytes::copy_from_slice(&list.end),
+            start: Bytes::copy_from_slice(&list.start),
+        }
+    }
+
+    /// Whether a request reads the same keys, from this page's start or a later one.
+    fn precedes(&self, (scope, storage): State<'_, S>, list: &List) -> bool {
+        (self.revision, self.storage) == (list.revision, storage)
+            && Arc::ptr_eq(&self.scope, scope)
+            && (&self.range_end, &self.vnodes) == (&list.end, &list.vnodes)
+            && self.start <= list.start
+    }
 }
 
 impl<S> Default for Pages<S> {
     fn default() -> Self {
-        Pages(Mutex::default())
+        Pages {
+            counts: Mutex::default(),
+            first_keys: Mutex::default(),
+        }
     }
 }
 
 impl<S> Pages<S> {
-    /// Serves a listing. `scan` executes one on the state that `scope` and `storage` identify.
+    /// Serves a listing. `scan` executes one on the given state.
     pub(crate) fn list(
         &self,
-        (scope, storage): (&Arc<S>, u32),
+        state: State<'_, S>,
+        list: &List,
+        mut scan: impl FnMut(&List, &mut FirstKeys) -> Result<Listed, Interrupted>,
+    ) -> Result<Listed, Interrupted> {
+        if list.revision == 0 || list.count_only {
+            return scan(list, &mut FirstKeys::new());
+        }
+        let mut known = self.take_first_keys(state, list);
+        let listed = self.list_with_count(state, list, |list| scan(list, &mut known))?;
+        if listed.more && known.len() > 1 {
+            let found = (Page::new(state, list), known);
+            remember(&self.first_keys, found, LISTINGS_MAX);
+        }
+        Ok(listed)
+    }
+
+    fn list_with_count(
+        &self,
+        state: State<'_, S>,
         list: &List,
         mut scan: impl FnMut(&List) -> Result<Listed, Interrupted>,
     ) -> Result<Listed, Interrupted> {
-        let is_plain = !list.count_only && !list.hash && list.filter.is_none();
-        if list.revision == 0 || !is_plain || !list.delimiter.is_empty() {
+        if list.hash || list.filter.is_some() || !list.delimiter.is_empty() {
             return scan(list);
         }
         let mut listed;
-        match self.find((scope, storage), list) {
-            Some((end, beyond)) => {
+        match self.find_count(state, list) {
+            Some(Count { end, beyond }) => {
                 let overlap = scan(&List {
                     end,
                     count_only: true,
@@ -74,45 +135,47 @@ impl<S> Pages<S> {
             None => return scan(list),
         }
         if let Some(last) = listed.items.last().filter(|_| listed.more) {
-            self.remember(Page {
-                scope: scope.clone(),
-                storage,
-                revision: list.revision,
-                // Copies: these are slices of a much larger frame.
-                vnodes: Bytes::copy_from_slice(&list.vnodes),
-                range_end: Bytes::copy_from_slice(&list.end),
-                start: Bytes::copy_from_slice(&list.start),
+            let count = Count {
                 end: [&last.key[..], &[0]].concat().into(),
                 beyond: listed.count - listed.items.len() as u64,
-            });
+            };
+            remember(&self.counts, (Page::new(state, list), count), PAGES_MAX);
         }
         Ok(listed)
     }
 
-    /// The end of a page that the listing starts in, and the keys beyond it. The page with the smallest overlap is best.
-    fn find(&self, (scope, storage): (&Arc<S>, u32), list: &List) -> Option<(Bytes, u64)> {
-        let pages = self.lock();
-        let matching = pages.iter().filter(|page| {
-            (page.revision, page.storage) == (list.revision, storage)
-                && Arc::ptr_eq(&page.scope, scope)
-                && (&page.range_end, &page.vnodes) == (&list.end, &list.vnodes)
-                && (&page.start..=&page.end).contains(&&list.start)
-        });
-        let best = matching.min_by_key(|page| &page.end)?;
-        Some((best.end.clone(), best.beyond))
+    /// The count of a page that the listing starts in. The page with the smallest overlap is best.
+    fn find_count(&self, state: State<'_, S>, list: &List) -> Option<Count> {
+        let counts = lock(&self.counts);
+        let matching = counts
+            .iter()
+            .filter(|(page, count)| page.precedes(state, list) && list.start <= count.end);
+        let (_, best) = matching.min_by_key(|(_, count)| &count.end)?;
+        Some(best.clone())
     }
 
-    fn remember(&self, page: Page<S>) {
-        let mut pages = self.lock();
-        if pages.len() == PAGES_MAX {
-            pages.pop_front();
-        }
-        pages.push_back(page);
+    /// Removes and returns the first keys of the nearest earlier page.
+    fn take_first_keys(&self, state: State<'_, S>, list: &List) -> FirstKeys {
+        let mut recent = lock(&self.first_keys);
+        let pages = recent.iter().map(|(page, _)| page).enumerate();
+        let matching = pages.filter(|(_, page)| page.precedes(state, list));
+        let nearest = matching.max_by_key(|(_, page)| &page.start);
+        let nearest = nearest.map(|(index, _)| index);
+        let found = nearest.and_then(|index| recent.remove(index));
+        found.map(|(_, known)| known).unwrap_or_default()
     }
+}
 
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Page<S>>> {
-        self.0.lock().expect("no panic under this lock")
+fn remember<S, T>(recent: &Recent<S, T>, found: (Page<S>, T), max: usize) {
+    let mut recent = lock(recent);
+    if recent.len() == max {
+        recent.pop_front();
     }
+    recent.push_back(found);
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no panic under this lock")
 }
 
 #[cfg(test)]

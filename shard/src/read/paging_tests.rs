@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::read::budget::Budget;
+use crate::state::range_scan::KeyRange;
 use crate::state::versions::ReadAt;
 
 const STORAGE: keys::StorageId = 1;
@@ -78,13 +79,21 @@ impl Store {
     }
 
     fn list(&self, list: &List, mut budget: Budget) -> Result<Listed, Interrupted> {
-        let (vnodes, when) = (VnodeSet::single(Vnode(0)), ReadAt::Revision(REVISION));
-        crate::read::list::list(self, STORAGE, &vnodes, list, when, &mut budget)
+        let range = KeyRange {
+            reader: self,
+            storage: STORAGE,
+            vnodes: &VnodeSet::single(Vnode(0)),
+            start: &list.start,
+            end: &list.end,
+            when: ReadAt::Revision(REVISION),
+            routing: None,
+        };
+        crate::read::list::list(range, list, &mut FirstKeys::new(), &mut budget)
     }
 
     fn page(&self, pages: &Pages<()>, scope: &Arc<()>, list: &List) -> Listed {
         let deadline = Instant::now() + Duration::from_secs(3600);
-        let scan = |list: &List| self.list(list, Budget::until(deadline));
+        let scan = |list: &List, _: &mut FirstKeys| self.list(list, Budget::until(deadline));
         pages.list((scope, STORAGE), list, scan).unwrap()
     }
 

@@ -25,8 +25,9 @@ use caucus_raft::Txn;
 use caucus_ring::Vnode;
 use prost::Message;
 
-use super::record::{self, corrupt, decode};
+use super::record::{self, corrupt};
 use super::replica_view::Routing;
+use super::values::Stored;
 use super::versions::{self, ReadAt};
 use crate::watch::Change;
 
@@ -325,9 +326,11 @@ impl Past<'_> {
             }
             false => None,
         };
-        if let Some(previous) = &previous {
-            decode(previous.clone())?;
-        }
+        let whole = |stored| {
+            let record = Stored::decode(vnode, stored)?.load(self.reader, self.storage, &key)?;
+            Ok::<Bytes, Error>(record.encode_to_vec().into())
+        };
+        let previous = previous.map(whole).transpose()?;
         Ok(Event {
             revision,
             key,

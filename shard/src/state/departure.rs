@@ -21,18 +21,19 @@ use caucus_engine::keys::{self, state_kind};
 use caucus_engine::{Direction, Error, Snapshot, Space};
 use caucus_planted as planted;
 use caucus_raft::StateView;
-use caucus_ring::VnodeSet;
+use caucus_ring::{Vnode, VnodeSet};
 use prost::Message;
 
 use super::ReplicaView;
 use super::changes::{self, ChangedKey};
-use super::record::{
-    self, DedupRecord, IdempotentRecord, SessionRecord, corrupt, decode as record_of,
-};
+use super::record::{self, DedupRecord, IdempotentRecord, SessionRecord, corrupt};
 use super::replica_view::Routing;
+use super::values::{self, Stored};
 
 /// A part ends when it has so many bytes.
 const PART_BYTES: usize = 256 << 10;
+/// A part holds at most this multiple of `PART_BYTES` in unpacked values, which the rate limit counts.
+const COMPRESSION_MAX: usize = 4;
 /// What an item takes beside its keys and values, about.
 const ITEM_BYTES: usize = 24;
 
@@ -217,15 +218,10 @@ impl Departure {
             let vnode = self.routing.vnode(&key);
             let snapshot = self.moment.snapshot.clone();
             let now = snapshot.get(Space::State, &keys::current(storage, vnode.0, &key))?;
-            self.current(part, key.clone(), now.unwrap_or_default())?;
+            self.current(part, (vnode, key.clone()), now.unwrap_or_default())?;
             let past = keys::history(storage, vnode.0, &key, revision);
             if replaces && let Some(record) = snapshot.get(Space::State, &past)? {
-                part.add(key.len() + record.len());
-                part.content.past.push(MovedPast {
-                    key: key.clone(),
-                    until: revision,
-                    record,
-                });
+                self.past(part, (vnode, key.clone(), revision), record)?;
             }
         }
         part.add(key.len());
@@ -237,21 +233,53 @@ impl Departure {
         Ok(())
     }
 
-    fn current(&mut self, part: &mut Part, key: Bytes, record: Bytes) -> Result<(), Error> {
-        let lease = match record.is_empty() {
-            true => (0, 0),
-            false => {
-                let record = record_of(record.clone())?;
-                (record.lease, record.lease_grant)
-            }
-        };
-        match lease {
+    /// Adds a current record in its stored form, which is empty for a deleted key.
+    fn current(
+        &mut self,
+        part: &mut Part,
+        (vnode, key): (Vnode, Bytes),
+        record: Bytes,
+    ) -> Result<(), Error> {
+        let stored = Stored::decode(vnode, record.clone())?;
+        match (stored.record.lease, stored.record.lease_grant) {
             (0, _) => drop(self.leased.remove(&key)),
             lease => drop(self.leased.insert(key.clone(), lease)),
         }
         part.add(key.len() + record.len());
-        part.content.keys.push(MovedKey { key, record });
+        let packed_value = self.packed_value(part, &key, &stored)?;
+        part.content.keys.push(MovedKey {
+            key,
+            record,
+            packed_value,
+        });
         Ok(())
+    }
+
+    fn past(
+        &self,
+        part: &mut Part,
+        (vnode, key, until): (Vnode, Bytes, u64),
+        record: Bytes,
+    ) -> Result<(), Error> {
+        part.add(key.len() + record.len());
+        let stored = Stored::decode(vnode, record.clone())?;
+        let packed_value = self.packed_value(part, &key, &stored)?;
+        part.content.past.push(MovedPast {
+            key,
+            until,
+            record,
+            packed_value,
+        });
+        Ok(())
+    }
+
+    /// A record's separately stored value; empty for an inline record.
+    fn packed_value(&self, part: &mut Part, key: &[u8], stored: &Stored) -> Result<Bytes, Error> {
+        let packed = stored.packed(&*self.moment.snapshot, self.moment.storage, key)?;
+        if let Some(packed) = &packed {
+            part.bytes += packed.len().max(stored.value_bytes() / COMPRESSION_MAX);
+        }
+        Ok(packed.unwrap_or_default())
     }
 
     fn record(&mut self, part: &mut Part, key: &Bytes, value: Bytes) -> Result<(), Error> {
@@ -259,19 +287,14 @@ impl Departure {
         match key[size_of::<keys::StorageId>()] {
             state_kind::CURRENT => {
                 let named = keys::parse_current(storage, key);
-                let (_, named) = named.ok_or_else(|| corrupt("the key of a record"))?;
-                self.current(part, key.slice_ref(named), value)
+                let (vnode, named) = named.ok_or_else(|| corrupt("the key of a record"))?;
+                self.current(part, (Vnode(vnode), key.slice_ref(named)), value)
             }
             state_kind::HISTORY => {
                 let named = keys::parse_history(storage, key);
-                let (_, named, until) = named.ok_or_else(|| corrupt("the key of a past record"))?;
-                part.add(named.len() + value.len());
-                part.content.past.push(MovedPast {
-                    key: named.into(),
-                    until,
-                    record: value,
-                });
-                Ok(())
+                let (vnode, named, until) =
+                    named.ok_or_else(|| corrupt("the key of a past record"))?;
+                self.past(part, (Vnode(vnode), named.into(), until), value)
             }
             state_kind::CHANGES => self.note_changes(key, value),
             state_kind::DEDUP => self.requests(part, key, value),
@@ -333,7 +356,7 @@ impl Departure {
     }
 
     fn is_moving(&self, vnode: u32) -> bool {
-        u16::try_from(vnode).is_ok_and(|vnode| self.vnodes.contains(caucus_ring::Vnode(vnode)))
+        u16::try_from(vnode).is_ok_and(|vnode| self.vnodes.contains(Vnode(vnode)))
     }
 
     /// A lease whose home goes: keys of it that stay are in another group from then on.
@@ -367,6 +390,18 @@ impl Departure {
         }
         Ok(false)
     }
+}
+
+/// The size of a part with its values unpacked. Rate limits and metrics use it, so they do not depend on compression.
+pub(crate) fn unpacked_bytes(content: &Content) -> usize {
+    let keys = content.keys.iter().map(|k| (&k.record, &k.packed_value));
+    let past = content.past.iter().map(|p| (&p.record, &p.packed_value));
+    let separate = keys.chain(past).filter(|(_, packed)| !packed.is_empty());
+    let saved = separate.map(|(head, packed)| {
+        let value_bytes = values::summary(head).unwrap_or_default().value_bytes;
+        (value_bytes as usize).saturating_sub(packed.len())
+    });
+    content.encoded_len() + saved.sum::<usize>()
 }
 
 fn session(

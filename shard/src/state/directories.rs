@@ -12,7 +12,7 @@ use caucus_api::range::prefix_end;
 use caucus_api::shard::{Record, Span};
 use foldhash::HashMap;
 
-use super::record;
+use super::{record, values};
 
 /// Directories of one of two generations; when the younger is full, the older one goes.
 const GENERATION_MAX: usize = 512;
@@ -87,7 +87,7 @@ impl Directories {
                         known.remove(key);
                         true
                     }
-                    Some(Some(stored)) if stored.len() <= BYTES_MAX => {
+                    Some(Some(stored)) if stored.len() <= BYTES_MAX && !values::is_head(stored) => {
                         match record::decode(Bytes::copy_from_slice(stored)) {
                             Ok(record) => {
                                 known.insert(Bytes::copy_from_slice(key), record);

@@ -25,6 +25,7 @@ use quick_cache::Weighter;
 use quick_cache::sync::{Cache, DefaultLifecycle, GuardResult};
 
 use super::record;
+use super::values::Stored;
 use crate::watch::Change;
 
 /// Bytes of the records that one replica remembers.
@@ -98,13 +99,13 @@ impl Default for KnownRecords {
 }
 
 impl KnownRecords {
-    /// The record of a key in a state as it is; `read` finds it in the engine.
+    /// The current record of a key; `read` finds it in the engine. Only a record that `read` returns whole is remembered.
     pub(crate) fn get(
         &self,
         storage: keys::StorageId,
         key: &[u8],
-        read: impl FnOnce() -> Result<Known, Error>,
-    ) -> Result<Known, Error> {
+        read: impl FnOnce() -> Result<Option<Stored>, Error>,
+    ) -> Result<Option<Stored>, Error> {
         // Before the place is taken: see `begin`.
         if !self.is_read.load(Ordering::Acquire) {
             self.is_read.store(true, Ordering::SeqCst);
@@ -112,7 +113,7 @@ impl KnownRecords {
         let place = match self.records.get_value_or_guard(key, Some(Duration::ZERO)) {
             GuardResult::Value(known) => {
                 known.is_used.store(true, Ordering::Relaxed);
-                return Ok(known.record.clone());
+                return Ok(known.record.clone().map(Stored::from));
             }
             GuardResult::Guard(place) => place,
             // Somebody else is reading it.
@@ -121,9 +122,12 @@ impl KnownRecords {
         let is_still =
             !self.changes.load(Ordering::SeqCst) && self.storage.load(Ordering::SeqCst) == storage;
         let found = read()?;
-        if is_still && size(&found) <= RECORD_BYTES_MAX {
-            // It has changed meanwhile if its place has gone.
-            _ = place.insert(Entry::new(found.clone(), true));
+        if is_still && !found.as_ref().is_some_and(Stored::is_separate) {
+            let known = found.as_ref().map(|found| found.record.clone());
+            if size(&known) <= RECORD_BYTES_MAX {
+                // It has changed meanwhile if its place has gone.
+                _ = place.insert(Entry::new(known, true));
+            }
         }
         Ok(found)
     }
@@ -179,7 +183,12 @@ mod tests {
 
     /// What a reader gets when the engine has `stored`.
     fn get(known: &KnownRecords, stored: &Known) -> Known {
-        known.get(0, b"k", || Ok(stored.clone())).expect("a record")
+        read(known, 0, b"k", || stored.clone())
+    }
+
+    fn read(known: &KnownRecords, storage: u32, key: &[u8], find: impl Fn() -> Known) -> Known {
+        let found = known.get(storage, key, || Ok(find().map(Stored::from)));
+        found.expect("a record").map(|found| found.record)
     }
 
     fn change(to: &Known) -> Change {
@@ -216,11 +225,11 @@ mod tests {
     fn what_changes_while_it_is_read_is_not_kept() {
         let known = KnownRecords::default();
         let (old, new) = (record(1, 1), record(2, 1));
-        let read = known.get(0, b"k", || {
+        let read = read(&known, 0, b"k", || {
             known.end(known.begin(&[change(&new)]));
-            Ok(old.clone())
+            old.clone()
         });
-        assert_eq!(read.expect("a record"), old);
+        assert_eq!(read, old);
         assert_eq!(get(&known, &new), new);
     }
 
@@ -232,7 +241,7 @@ mod tests {
         known.begin_anew(7);
         assert_eq!(get(&known, &old), old, "by a reader of the state before");
         assert_eq!(get(&known, &new), new);
-        let read = |stored: &Known| known.get(7, b"k", || Ok(stored.clone())).expect("a record");
+        let read = |stored: &Known| read(&known, 7, b"k", || stored.clone());
         assert_eq!(read(&new), new);
         assert_eq!(read(&old), new);
     }
@@ -245,8 +254,8 @@ mod tests {
         assert_eq!(get(&known, &new), new);
         for number in 0..10_000_u64 {
             let key = number.to_be_bytes();
-            let found = known.get(0, &key, || Ok(record(number, 1000)));
-            assert_eq!(found.expect("a record"), record(number, 1000));
+            let found = read(&known, 0, &key, || record(number, 1000));
+            assert_eq!(found, record(number, 1000));
             if number % 1000 == 0 {
                 assert!(known.records.weight() <= BYTES_MAX);
             }

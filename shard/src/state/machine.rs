@@ -20,6 +20,7 @@ use super::idempotency_keys::{IdempotencyTable, Name};
 use super::known_records::Successors;
 use super::leases::LeaseChanges;
 use super::ownership::Ownership;
+use super::packing::PackedValues;
 use super::prepared::TxnTable;
 use super::record::{
     self, ArrivalsRecord, DedupItem, GroupRecord, META_GROUP, META_POSITION, PositionRecord,
@@ -130,6 +131,9 @@ pub struct GroupState {
     pub(super) idempotent: IdempotencyTable,
     /// Moves that bring vnodes here.
     pub(super) arrivals: ArrivalsRecord,
+    /// The vnode that a move is clearing, and the engine key below which it is empty. This spares a scan of the tombstones.
+    pub(super) cleared: Option<(Vnode, Bytes)>,
+    packed: PackedValues,
     /// It has got vnodes in this round.
     pub(super) retaken: bool,
     /// Of the entry that is being applied, in ms.
@@ -169,6 +173,8 @@ impl GroupState {
             dedup: Dedup::new(0, ITEMS_MAX),
             idempotent: IdempotencyTable::default(),
             arrivals: ArrivalsRecord::default(),
+            cleared: None,
+            packed: PackedValues::default(),
             retaken: false,
             time: 0,
             highest: 0,
@@ -248,6 +254,7 @@ impl GroupState {
             let revision = batch.first_revision.saturating_add(offset as u64);
             verdicts.push(self.write(txn, at, bytes, revision)?);
         }
+        self.packed.clear();
         let block_end = batch
             .first_revision
             .saturating_add(batch.writes.len() as u64);
@@ -281,7 +288,7 @@ impl GroupState {
         bytes: &Bytes,
         revision: u64,
     ) -> Result<Verdict, caucus_engine::Error> {
-        let Ok(write) = Write::decode(bytes.clone()) else {
+        let Some(write) = self.packed.decode(bytes) else {
             return Ok(Verdict::Refused(Refusal::Malformed));
         };
         let Some(action) = &write.action else {
@@ -408,6 +415,7 @@ impl GroupState {
             vnodes: &mut self.vnodes,
             cache: &mut self.cache,
             published: &self.published,
+            packed: &self.packed,
             changes: &mut self.changes,
             replaced: &mut self.replaced,
         }
@@ -460,7 +468,9 @@ impl StateMachine for GroupState {
         self.compacted = position.compacted;
         self.published.set_compacted(position.compacted);
         self.vnodes = Ownership::load(state)?;
+        self.load_layout(state)?;
         self.cache = RecordCache::default();
+        self.cleared = None;
         self.attempts = TxnTable::load(state, self.published.prepared())?;
         let mut occupied = self.vnodes.occupied();
         occupied.union_with(&Ownership::with_history(state)?);
@@ -526,6 +536,7 @@ impl StateMachine for GroupState {
             Some(CommandBody::LetGo(number)) => Ok(Reply::new(self.let_go(txn, number)?)),
             Some(CommandBody::Close(close)) => Ok(Reply::new(self.close(&close))),
             Some(CommandBody::Rules(rules)) => Ok(Reply::new(self.set_rules(txn, &rules)?)),
+            Some(CommandBody::Convert(step)) => self.convert(txn, &step).map(|()| Reply::none()),
             None => Err(unknown(at, "a command without a known kind")),
         }
     }
@@ -542,6 +553,7 @@ impl StateMachine for GroupState {
             highest: self.highest,
             floor: self.dedup.floor(),
             compacted: self.compacted,
+            value_bytes: self.vnodes.total_value_bytes(),
         };
         txn.put(
             keys::meta(txn.storage(), META_POSITION),

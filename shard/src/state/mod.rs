@@ -16,14 +16,18 @@ pub(crate) mod changes;
 mod dedup;
 pub(crate) mod departure;
 mod directories;
+mod history_scan;
 mod idempotency_keys;
 pub(crate) mod known_records;
+pub(crate) mod layout;
 pub(crate) mod leases;
 mod machine;
 mod moves;
 mod number;
 mod ownership;
+pub(crate) mod packing;
 mod prepared;
+pub(crate) mod range_scan;
 pub(crate) mod record;
 mod record_cache;
 mod replica_view;
@@ -33,6 +37,7 @@ mod settle;
 mod tests;
 mod transact;
 pub(crate) mod txn;
+pub(crate) mod values;
 pub(crate) mod versions;
 mod write;
 
@@ -50,4 +55,12 @@ pub(crate) fn highest(
     storage: caucus_engine::keys::StorageId,
 ) -> Result<u64, caucus_engine::Error> {
     record::position(reader, storage).map(|position| position.highest)
+}
+
+/// The packed bytes of the separately stored values of a replica's current keys.
+pub fn live_value_bytes(
+    reader: &dyn caucus_engine::Reader,
+    storage: caucus_engine::keys::StorageId,
+) -> Result<u64, caucus_engine::Error> {
+    record::position(reader, storage).map(|position| position.value_bytes)
 }

@@ -164,20 +164,21 @@ impl GroupState {
         let Some(routing) = self.routing.clone() else {
             return Ok(MoveStep::Refused);
         };
+        self.cleared = None;
+        let compacted = self.compacted;
         let mut effects = self.effects(txn);
         for moved in &content.keys {
             let vnode = routing.vnode(&moved.key);
             if vnodes.contains(vnode) {
-                effects.import(vnode, &moved.key, &moved.record)?;
+                effects.import(vnode, &moved.key, &moved.record, &moved.packed_value)?;
             }
         }
         for past in &content.past {
             let vnode = routing.vnode(&past.key);
             // Also what the compacted revision itself replaced: a watch may begin there.
-            if past.until >= self.compacted && vnodes.contains(vnode) {
-                let key = keys::history(txn.storage(), vnode.0, &past.key, past.until);
-                txn.put(key, past.record.clone());
-                self.published.occupy(vnode);
+            if past.until >= compacted && vnodes.contains(vnode) {
+                let place = (vnode, &past.key[..], past.until);
+                effects.import_past(place, &past.record, &past.packed_value)?;
             }
         }
         let moved = content.changes.iter();
@@ -381,15 +382,7 @@ impl GroupState {
         let storage = txn.storage();
         let mut room = CLEARED_MAX;
         for vnode in vnodes.iter() {
-            let range = keys::vnode_range(storage, keys::state_kind::CURRENT, vnode.0);
-            let found = some(txn, &range, room)?;
-            room -= found.len();
-            let mut effects = self.effects(txn);
-            for (stored_key, _) in found {
-                let key = keys::parse_current(storage, &stored_key);
-                let (_, key) = key.ok_or_else(|| corrupt("the key of a record"))?;
-                effects.import(vnode, &stored_key.slice_ref(key), &Bytes::new())?;
-            }
+            room -= self.clear_keys(txn, vnode, room)?;
             let range = keys::vnode_range(storage, keys::state_kind::LEASE, vnode.0);
             let found = some(txn, &range, room)?;
             room -= found.len();
@@ -408,6 +401,28 @@ impl GroupState {
             }
         }
         Ok(true)
+    }
+
+    /// Removes up to `max` keys of a vnode, and returns their number.
+    fn clear_keys(&mut self, txn: &mut Txn, vnode: Vnode, max: usize) -> Result<usize, Error> {
+        if !self.vnodes.has_keys(vnode) {
+            return Ok(0);
+        }
+        let storage = txn.storage();
+        let mut range = keys::vnode_range(storage, keys::state_kind::CURRENT, vnode.0);
+        if let Some((_, from)) = self.cleared.take().filter(|(of, _)| *of == vnode) {
+            range.start = from;
+        }
+        let found = some(txn, &range, max)?;
+        let mut effects = self.effects(txn);
+        for (at, stored) in &found {
+            let key = keys::parse_current(storage, at);
+            let (_, key) = key.ok_or_else(|| corrupt("the key of a record"))?;
+            effects.import(vnode, &at.slice_ref(key), &Bytes::new(), &Bytes::new())?;
+            effects.txn.frees((at.len() + stored.len()) as u64);
+        }
+        self.cleared = found.last().map(|(at, _)| (vnode, at.clone()));
+        Ok(found.len())
     }
 }
 

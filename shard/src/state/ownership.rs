@@ -30,6 +30,8 @@ pub(super) struct Ownership {
     journal: Vec<u64>,
     /// The sum of all vnodes' hashes.
     total: u128,
+    /// The sum of all vnodes' value bytes.
+    total_value_bytes: u64,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -38,6 +40,7 @@ struct Held {
     hash: u128,
     state: u32,
     move_id: u64,
+    value_bytes: u64,
 }
 
 impl Ownership {
@@ -56,6 +59,7 @@ impl Ownership {
         this.load_journal(view)?;
         let hashes = this.vnodes.values().map(|held| held.hash);
         this.total = hashes.fold(0, u128::wrapping_add);
+        this.total_value_bytes = this.value_bytes().values().sum();
         Ok(this)
     }
 
@@ -95,6 +99,10 @@ impl Ownership {
     pub(super) fn occupied(&self) -> VnodeSet {
         let occupied = self.vnodes.iter().filter(|(_, held)| held.keys > 0);
         occupied.map(|(vnode, _)| *vnode).collect()
+    }
+
+    pub(super) fn has_keys(&self, vnode: Vnode) -> bool {
+        self.vnodes.get(&vnode).is_some_and(|held| held.keys > 0)
     }
 
     pub(super) fn owns_all(&self, vnodes: &VnodeSet) -> bool {
@@ -191,6 +199,28 @@ impl Ownership {
         was_empty
     }
 
+    /// Accounts for a change of a live key's separately stored value. Returns the vnode's value bytes.
+    pub(super) fn value_changed(&mut self, vnode: Vnode, old: u32, new: u32) -> u64 {
+        let change = i64::from(new) - i64::from(old);
+        let held = self.vnodes.entry(vnode).or_default();
+        held.value_bytes = held.value_bytes.saturating_add_signed(change);
+        self.total_value_bytes = self.total_value_bytes.saturating_add_signed(change);
+        self.changed.insert(vnode);
+        held.value_bytes
+    }
+
+    /// See [`VnodeRecord::value_bytes`].
+    pub(super) fn value_bytes(&self) -> HashMap<Vnode, u64> {
+        let with_values = self.vnodes.iter().filter(|(_, held)| held.value_bytes > 0);
+        with_values
+            .map(|(vnode, held)| (*vnode, held.value_bytes))
+            .collect()
+    }
+
+    pub(super) fn total_value_bytes(&self) -> u64 {
+        self.total_value_bytes
+    }
+
     pub(super) fn total(&self) -> u128 {
         self.total
     }
@@ -230,6 +260,7 @@ impl Ownership {
             hash: held.hash.to_le_bytes().to_vec(),
             state: held.state,
             move_id: held.move_id,
+            value_bytes: held.value_bytes,
         }
     }
 }
@@ -242,6 +273,7 @@ impl Held {
             hash: u128::from_le_bytes(hash.map_err(|_| corrupt("a vnode hash"))?),
             state: record.state,
             move_id: record.move_id,
+            value_bytes: record.value_bytes,
         })
     }
 }

@@ -15,6 +15,8 @@ pub(super) const META_GROUP: u8 = 16;
 pub(super) const META_POSITION: u8 = 17;
 /// `record` of `keys::meta`: [`ArrivalsRecord`].
 pub(super) const META_ARRIVALS: u8 = 18;
+/// `record` of `keys::meta`: the progress of the conversion in `layout`.
+pub(super) const META_LAYOUT: u8 = 19;
 
 /// Of a record with its key that is hashed in one piece.
 const COPIED_BYTES_MAX: usize = 1000;
@@ -44,6 +46,9 @@ pub(super) struct PositionRecord {
     /// Replaced records are not kept up to this revision.
     #[prost(uint64, tag = "3")]
     pub(super) compacted: u64,
+    /// The sum of [`VnodeRecord::value_bytes`].
+    #[prost(uint64, tag = "4")]
+    pub(super) value_bytes: u64,
 }
 
 /// The position of the state that a reader sees.
@@ -72,6 +77,9 @@ pub(super) struct VnodeRecord {
     /// The highest move id seen.
     #[prost(uint64, tag = "4")]
     pub(super) move_id: u64,
+    /// The packed bytes of the separately stored values of its live keys.
+    #[prost(uint64, tag = "5")]
+    pub(super) value_bytes: u64,
 }
 
 /// Vnode records that one round of applies changed, until they are written themselves.
@@ -194,7 +202,7 @@ pub(super) fn corrupt(what: &str) -> caucus_engine::Error {
     }
 }
 
-/// Reads a user's record.
+/// Decodes a whole user's record. For the stored form, see [`Stored`](super::values::Stored).
 pub(crate) fn decode(bytes: Bytes) -> Result<Record, caucus_engine::Error> {
     Record::decode(bytes).map_err(|_| corrupt("a record"))
 }
@@ -248,6 +256,7 @@ mod tests {
             highest: 300,
             floor: 5,
             compacted: 4,
+            value_bytes: 0,
         };
         assert_eq!(position.encode_to_vec(), [8, 172, 2, 16, 5, 24, 4]);
         let vnode = VnodeRecord {
@@ -255,6 +264,7 @@ mod tests {
             hash: vec![1, 2],
             state: OWNED,
             move_id: 0,
+            value_bytes: 0,
         };
         assert_eq!(vnode.encode_to_vec(), [8, 2, 18, 2, 1, 2, 24, 1]);
         let group = GroupRecord {

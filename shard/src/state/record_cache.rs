@@ -25,7 +25,7 @@ const GENERATION_BYTES_MAX: usize = 1 << 20;
 const RECORD_BYTES_MAX: usize = 1024;
 
 /// A live record without its value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) create_revision: u64,
     pub(super) mod_revision: u64,
@@ -33,6 +33,8 @@ pub(super) struct Head {
     pub(super) lease: u64,
     /// The record's share of its vnode's hash.
     pub(super) hash: u128,
+    /// The size of its separately stored value; 0 for an inline record.
+    pub(super) packed_bytes: u32,
 }
 
 /// A live record, as far as it is remembered.
@@ -160,6 +162,7 @@ mod tests {
                 version: revision,
                 lease: 0,
                 hash: u128::from(revision),
+                packed_bytes: 0,
             },
             stored: None,
         }

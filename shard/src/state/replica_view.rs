@@ -1,7 +1,7 @@
 //! The side of a group's state that readers see without asking the state machine.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
@@ -9,6 +9,7 @@ use caucus_api::{Failure, shard};
 use caucus_engine::keys;
 use caucus_raft::Position;
 use caucus_ring::{Ring, Rules, Vnode, VnodeSet, parse_lease_key};
+use foldhash::HashMap;
 
 use super::known_records::KnownRecords;
 use super::leases::LeaseTable;
@@ -37,6 +38,8 @@ pub struct ReplicaView {
     taken: AtomicU64,
     moves: Mutex<MovesHere>,
     load: Load,
+    separates_values: AtomicBool,
+    value_bytes: Mutex<HashMap<Vnode, u64>>,
 }
 
 /// The moves that a group has a part in.
@@ -153,6 +156,20 @@ impl ReplicaView {
 
     pub(super) fn set_names(&self, names: IdempotencyKeys) {
         *self.names.lock().expect("no panic under this lock") = names;
+    }
+
+    /// Whether the group stores large values separately: its conversion has started.
+    pub(crate) fn separates_values(&self) -> bool {
+        self.separates_values.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_separates_values(&self, separates: bool) {
+        self.separates_values.store(separates, Ordering::Release);
+    }
+
+    /// For each vnode, the packed bytes of the separately stored values of its live keys.
+    pub(crate) fn value_bytes(&self) -> std::sync::MutexGuard<'_, HashMap<Vnode, u64>> {
+        self.value_bytes.lock().expect("no panic under this lock")
     }
 
     /// The requests for its keys.

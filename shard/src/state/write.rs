@@ -13,10 +13,12 @@ use prost::Message;
 use super::ReplicaView;
 use super::leases::LeaseChanges;
 use super::ownership::Ownership;
+use super::packing::PackedValues;
 use super::record;
 use super::record_cache::{CachedRecord, Head, RecordCache};
 use super::replica_view::Routing;
 use super::txn::znode::is_kept;
+use super::values::{self, SEPARATE_BYTES_MIN, Stored};
 use crate::watch::Change;
 
 /// The things that a write changes.
@@ -25,6 +27,7 @@ pub(super) struct Effects<'a> {
     pub(super) vnodes: &'a mut Ownership,
     pub(super) cache: &'a mut RecordCache,
     pub(super) published: &'a ReplicaView,
+    pub(super) packed: &'a PackedValues,
     /// The changes of this round of applies.
     pub(super) changes: &'a mut Vec<Change>,
     /// Bytes that this entry has put into the history.
@@ -41,7 +44,7 @@ impl Effects<'_> {
         lease_grant: u64,
     ) -> Result<Outcome, caucus_engine::Error> {
         let at = keys::current(self.txn.storage(), vnode.0, &write.key);
-        let old = self.old(&write.key, &at)?;
+        let old = self.old(vnode, &write.key, &at)?;
         let head = old.as_ref().map(|old| old.head);
         let found_revision = head.map_or(0, |head| head.mod_revision);
         if !holds(write.condition.as_ref(), head) {
@@ -56,7 +59,7 @@ impl Effects<'_> {
             (Some(WriteAction::Put(put)), _) => {
                 let mut new = successor(put, head, revision, lease_grant);
                 if znode::root_of(&write.key).is_some() {
-                    let before = self.record(&old, &at)?.and_then(|old| old.znode);
+                    let before = self.record(vnode, &old, &at)?.and_then(|old| old.znode);
                     new.znode = before.map(|before| znode::changed(&before, revision).into());
                 }
                 let (create_revision, version) = (new.create_revision, new.version);
@@ -98,22 +101,23 @@ impl Effects<'_> {
         }
         let storage = self.txn.storage();
         let at = keys::current(storage, vnode.0, &write.key);
-        let old = self.old(&write.key, &at)?;
-        let old = self.record(&old, &at)?;
+        let old = self.old(vnode, &write.key, &at)?;
+        let old = self.record(vnode, &old, &at)?;
         let is_free = match &write.action {
             Some(WriteAction::Put(put)) => znode::may_be_put(old.as_ref(), put.lease),
             _ => old.is_none(),
         };
         let get = |top: &Bytes| {
             let stored = self.txn.get(&keys::current(storage, vnode.0, top))?;
-            stored.map(record::decode).transpose()
+            without_value(vnode, stored)
         };
         Ok(!is_free && is_kept(&write.key, get)?)
     }
 
-    /// All of a record of which the head is known.
+    /// All fields of a cached record, except for a separately stored value.
     fn record(
         &self,
+        vnode: Vnode,
         known: &Option<CachedRecord>,
         at: &[u8],
     ) -> Result<Option<Record>, caucus_engine::Error> {
@@ -122,7 +126,7 @@ impl Effects<'_> {
             Some(known) => known.stored.clone(),
             None => None,
         };
-        stored.map(record::decode).transpose()
+        without_value(vnode, stored)
     }
 
     /// Puts what a transaction has written in the place of what was there.
@@ -135,7 +139,7 @@ impl Effects<'_> {
         for (key, record) in written {
             let vnode = routing.vnode(&key);
             let at = keys::current(self.txn.storage(), vnode.0, &key);
-            let old = self.old(&key, &at)?;
+            let old = self.old(vnode, &key, &at)?;
             if old.is_some() || record.is_some() {
                 self.install((vnode, &key, at), old, record.as_ref(), revision)?;
             }
@@ -152,89 +156,141 @@ impl Effects<'_> {
         revision: u64,
     ) -> Result<(), caucus_engine::Error> {
         self.published.load().wrote(vnode, key);
-        let old_hash = old.as_ref().map_or(0, |old| old.head.hash);
-        let came = i64::from(old.is_none());
-        let lease = new.map_or(0, |new| new.lease);
-        self.attach(key, old.as_ref().map_or(0, |old| old.head.lease), lease);
-        let previous = match old {
+        let old_head = old.as_ref().map(|old| old.head);
+        let stored = match old {
             Some(CachedRecord { stored: None, .. }) => self.txn.get(&at)?,
             Some(old) => old.stored,
             None => None,
         };
-        if let Some(stored) = &previous {
-            let past = keys::history(self.txn.storage(), vnode.0, key, revision);
-            *self.replaced += past.len() + stored.len();
-            self.txn.put(past, stored.clone());
+        let mut previous = None;
+        if let Some(stored) = stored {
+            let storage = self.txn.storage();
+            let past = keys::history(storage, vnode.0, key, revision);
+            // Watchers get the whole record. The history gets the stored form, so a separate value is not written again.
+            let whole = values::encoded(self.txn, storage, (vnode, key), stored.clone())?;
+            *self.replaced += past.len() + whole.len();
+            self.txn.holds(whole.len().saturating_sub(stored.len()));
+            self.txn.put(past, stored);
+            previous = Some(whole);
         }
-        let mut change = Change {
+        let encoded = new.map(|new| Bytes::from(new.encode_to_vec()));
+        self.changes.push(Change {
             revision,
             // A copy: the request's buffer is much larger and would be held with it.
             key: Bytes::copy_from_slice(key),
             vnode,
-            record: None,
+            record: encoded.clone(),
             previous,
-        };
-        let Some(new) = new else {
-            self.changes.push(change);
-            self.vnodes.changed(vnode, -1, old_hash, 0);
-            self.cache.set(key, None);
-            self.txn.delete(at);
-            return Ok(());
-        };
-        let bytes = Bytes::from(new.encode_to_vec());
-        change.record = Some(bytes.clone());
-        self.changes.push(change);
-        let head = head(new, record::hash(key, &bytes));
-        if self.vnodes.changed(vnode, came, old_hash, head.hash) {
-            self.published.occupy(vnode);
-        }
-        let known = CachedRecord {
-            head,
-            stored: Some(bytes.clone()),
-        };
-        self.cache.set(key, Some(known));
-        match came {
-            0 => self.txn.put(at, bytes),
-            _ => self.txn.create(at, bytes),
-        }
+        });
+        let new = new.zip(encoded);
+        let new = new.map(|(new, encoded)| self.store((vnode, key), new, encoded));
+        self.set_current((vnode, key, at), old_head, new);
         Ok(())
     }
 
-    /// Puts a record that another group had in the place of what is here of it, an empty one if it had none. Nobody is told:
-    /// it happened there.
+    /// Returns the stored form of a whole record, and writes its value if the layout keeps that separately.
+    fn store(&mut self, (vnode, key): (Vnode, &[u8]), new: &Record, encoded: Bytes) -> NewRecord {
+        let hash = record::hash(key, &encoded);
+        if new.value.len() < SEPARATE_BYTES_MIN || !self.published.separates_values() {
+            return (head(new, hash, 0), encoded);
+        }
+        let packed = self.packed.packed(&new.value);
+        let stored = values::head(new, packed.len(), hash);
+        let head = head(new, hash, packed.len() as u32);
+        let at = keys::value(self.txn.storage(), vnode.0, key, new.mod_revision);
+        self.txn.holds(encoded.len().saturating_sub(packed.len()));
+        self.txn.put(at, packed);
+        (head, stored)
+    }
+
+    /// Replaces the current record of a key, and updates everything that is derived from it.
+    fn set_current(
+        &mut self,
+        (vnode, key, at): (Vnode, &[u8], Bytes),
+        old: Option<Head>,
+        new: Option<NewRecord>,
+    ) {
+        let came = i64::from(new.is_some()) - i64::from(old.is_some());
+        let old = old.unwrap_or_default();
+        let head = new.as_ref().map(|(head, _)| *head).unwrap_or_default();
+        self.attach(key, old.lease, head.lease);
+        if self.vnodes.changed(vnode, came, old.hash, head.hash) {
+            self.published.occupy(vnode);
+        }
+        if old.packed_bytes != head.packed_bytes {
+            let (old, new) = (old.packed_bytes, head.packed_bytes);
+            let bytes = self.vnodes.value_changed(vnode, old, new);
+            self.published.value_bytes().insert(vnode, bytes);
+        }
+        let known = new.clone().map(|(head, stored)| CachedRecord {
+            head,
+            stored: Some(stored),
+        });
+        self.cache.set(key, known);
+        match new {
+            None => self.txn.delete(at),
+            Some((_, stored)) if came > 0 => self.txn.create(at, stored),
+            Some((_, stored)) => self.txn.put(at, stored),
+        }
+    }
+
+    /// Sets the current record of a key to a stored form with its packed value, or removes it if `stored` is empty. This serves
+    /// moves and the conversion, so it produces neither history nor events.
     pub(super) fn import(
         &mut self,
         vnode: Vnode,
         key: &Bytes,
         stored: &Bytes,
+        packed: &Bytes,
     ) -> Result<(), caucus_engine::Error> {
-        let at = keys::current(self.txn.storage(), vnode.0, key);
-        let old = self.old(key, &at)?.map(|old| old.head);
-        let (old_hash, old_lease) = old.map_or((0, 0), |old| (old.hash, old.lease));
-        if stored.is_empty() {
-            if old.is_some() {
-                self.attach(key, old_lease, 0);
-                self.vnodes.changed(vnode, -1, old_hash, 0);
-                self.cache.set(key, None);
-                self.txn.delete(at);
-            }
-            return Ok(());
+        let storage = self.txn.storage();
+        let at = keys::current(storage, vnode.0, key);
+        let old = self.old(vnode, key, &at)?.map(|old| old.head);
+        if let Some(old) = old.filter(|old| old.packed_bytes > 0) {
+            let value = keys::value(storage, vnode.0, key, old.mod_revision);
+            self.txn.delete(value);
+            self.txn.frees(old.packed_bytes.into());
         }
-        let head = head(&record::decode(stored.clone())?, record::hash(key, stored));
-        self.attach(key, old_lease, head.lease);
-        let came = i64::from(old.is_none());
-        if self.vnodes.changed(vnode, came, old_hash, head.hash) {
-            self.published.occupy(vnode);
+        let new = (!stored.is_empty()).then(|| self.adopt((vnode, key), stored, packed));
+        if old.is_some() || new.is_some() {
+            self.set_current((vnode, key, at), old, new.transpose()?);
         }
-        // A copy: what it came in is much larger and would be held with it.
-        let stored = Bytes::copy_from_slice(stored);
-        let known = CachedRecord {
-            head,
-            stored: Some(stored.clone()),
-        };
-        self.cache.set(key, Some(known));
-        self.txn.put(at, stored);
         Ok(())
+    }
+
+    /// Like [`import`](Self::import), for a record that was replaced at `until`.
+    pub(super) fn import_past(
+        &mut self,
+        (vnode, key, until): (Vnode, &[u8], u64),
+        stored: &Bytes,
+        packed: &Bytes,
+    ) -> Result<(), caucus_engine::Error> {
+        let (_, stored) = self.adopt((vnode, key), stored, packed)?;
+        let at = keys::history(self.txn.storage(), vnode.0, key, until);
+        self.txn.put(at, stored);
+        self.published.occupy(vnode);
+        Ok(())
+    }
+
+    /// Like [`store`](Self::store), for a stored form of either layout. A packed value is copied without being unpacked.
+    fn adopt(
+        &mut self,
+        (vnode, key): (Vnode, &[u8]),
+        stored: &Bytes,
+        packed: &Bytes,
+    ) -> Result<NewRecord, caucus_engine::Error> {
+        // A copy: the entry's buffer is much larger and would be held with it.
+        let stored = Bytes::copy_from_slice(stored);
+        let decoded = Stored::decode(vnode, stored.clone())?;
+        let Some(at) = decoded.value_key(self.txn.storage(), key) else {
+            return Ok(self.store((vnode, key), &decoded.record, stored));
+        };
+        if packed.len() != decoded.packed_bytes() as usize {
+            return Err(record::corrupt("a moved value"));
+        }
+        self.txn.put(at, packed.clone());
+        let head = head(&decoded.record, decoded.hash(key), decoded.packed_bytes());
+        Ok((head, stored))
     }
 
     /// Keeps the index of the keys of leases.
@@ -287,15 +343,24 @@ impl Effects<'_> {
         }
     }
 
-    fn old(&mut self, key: &[u8], at: &[u8]) -> Result<Option<CachedRecord>, caucus_engine::Error> {
+    fn old(
+        &mut self,
+        vnode: Vnode,
+        key: &[u8],
+        at: &[u8],
+    ) -> Result<Option<CachedRecord>, caucus_engine::Error> {
         if let Some(known) = self.cache.get(key) {
             return Ok(known);
         }
         let found = match self.txn.get(at)? {
             Some(stored) => {
-                let hash = record::hash(key, &stored);
+                let decoded = Stored::decode(vnode, stored.clone())?;
+                let hash = match decoded.is_separate() {
+                    true => decoded.hash(key),
+                    false => record::hash(key, &stored),
+                };
                 Some(CachedRecord {
-                    head: head(&record::decode(stored.clone())?, hash),
+                    head: head(&decoded.record, hash, decoded.packed_bytes()),
                     stored: Some(stored),
                 })
             }
@@ -306,13 +371,25 @@ impl Effects<'_> {
     }
 }
 
-fn head(record: &Record, hash: u128) -> Head {
+/// The summary of a record, and its stored form.
+type NewRecord = (Head, Bytes);
+
+fn without_value(
+    vnode: Vnode,
+    stored: Option<Bytes>,
+) -> Result<Option<Record>, caucus_engine::Error> {
+    let stored = stored.map(|stored| Stored::decode(vnode, stored));
+    Ok(stored.transpose()?.map(|stored| stored.record))
+}
+
+fn head(record: &Record, hash: u128, packed_bytes: u32) -> Head {
     Head {
         create_revision: record.create_revision,
         mod_revision: record.mod_revision,
         version: record.version,
         lease: record.lease,
         hash,
+        packed_bytes,
     }
 }
 

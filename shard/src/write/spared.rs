@@ -61,7 +61,7 @@ fn is_absent(group: &Group, published: &ReplicaView, write: &Write) -> Option<bo
     let vnode = published.scope().vnode(&write.key, write.rules_version);
     let view = group.view();
     let (engine, storage) = (view.engine().as_ref(), view.storage());
-    let found = versions::get(engine, storage, vnode.ok()?, &write.key, ReadAt::Now);
+    let found = versions::find(engine, storage, vnode.ok()?, &write.key, ReadAt::Now);
     Some(found.ok()?.is_none())
 }
 

@@ -35,6 +35,16 @@ pub(crate) struct Client {
     directory: Option<u64>,
 }
 
+/// The stored text of a register's number. Every third one is padded to a size that is stored apart from its key.
+pub(crate) fn register_text(number: u64) -> String {
+    let width = if number.is_multiple_of(3) { 1100 } else { 0 };
+    format!("{number:<width$}")
+}
+
+fn text_of(number: &Value) -> String {
+    register_text(number.as_u64().expect("a register holds a number"))
+}
+
 /// The value of a record: a register's number, or a list's elements.
 pub(crate) fn read_value(key: &str, record: Option<&Record>) -> Value {
     let Some(record) = record else {
@@ -43,9 +53,9 @@ pub(crate) fn read_value(key: &str, record: Option<&Record>) -> Value {
     let text = std::str::from_utf8(&record.value).expect("ours");
     match is_list(key) {
         true => elements(text),
-        false => match text.parse::<u64>() {
-            Ok(number) => Value::from(number),
-            Err(_) => panic!("{key} has what nobody wrote: {record:?}"),
+        false => match text.trim_end().parse::<u64>() {
+            Ok(number) if text == register_text(number) => Value::from(number),
+            Ok(_) | Err(_) => panic!("{key} has what nobody wrote: {record:?}"),
         },
     }
 }
@@ -280,7 +290,7 @@ fn first(answer: Option<&TxnOpAnswer>) -> Option<&Record> {
 fn compare(txn: TxnBuilder, (key, value): &(String, Value)) -> TxnBuilder {
     let target = match value {
         Value::Null => Target::Version(0),
-        value => Target::Value(value.to_string().into()),
+        value => Target::Value(text_of(value).into()),
     };
     txn.if_equal(&key.clone().into(), target)
 }
@@ -289,7 +299,7 @@ fn step(txn: TxnBuilder, step: &Value) -> TxnBuilder {
     let key = step[1].as_str().expect("a key").to_owned().into();
     match step[0].as_str() {
         Some("r") => txn.read(&key),
-        Some("w") => txn.put(&key, put(&step[2])),
+        Some("w") => txn.put(&key, put(text_of(&step[2]))),
         Some("d") => txn.remove(&key),
         _ => txn.change(&key, By::Append(format!("{},", step[2]).into())),
     }

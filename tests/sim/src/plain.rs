@@ -15,7 +15,7 @@ use caucus_router::{Listing, Outcome, Router};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use crate::clients::{read_value, register, shown};
+use crate::clients::{read_value, register, register_text, shown};
 use crate::scene::{Scene, deadline, place, put};
 
 const PREFIX: &str = "/p/";
@@ -78,7 +78,7 @@ async fn write(scene: &Scene, router: &Router, key: &str, removes: bool) {
     let (step, action) = match removes {
         true => (json!(["d", key]), WriteAction::Delete(Delete {})),
         false => {
-            let put = put(value);
+            let put = put(register_text(value));
             (json!(["w", key, value]), WriteAction::Put(put))
         }
     };

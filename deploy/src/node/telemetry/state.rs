@@ -7,6 +7,7 @@ use caucus_engine::keys::{kind_range, state_kind};
 use caucus_engine::{Engine, Space, Stats};
 use caucus_raft::{Group, Host};
 use caucus_ring::GroupId;
+use caucus_shard::state::live_value_bytes;
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
@@ -138,21 +139,22 @@ impl Page {
 
     /// The engine estimates the sizes from the indexes of its tables, and reads no data.
     fn data_sizes(&mut self, engine: &dyn Engine, groups: &[Group]) {
+        let is_data = |group: &&Group| group.id() != GroupId::PLACEMENT.0;
+        let storages = || groups.iter().filter(is_data).map(|g| g.view().storage());
         let bytes = |kind: u8| -> u64 {
-            let ranges = groups
-                .iter()
-                .filter(|group| group.id() != GroupId::PLACEMENT.0);
-            let ranges = ranges.map(|group| kind_range(group.view().storage(), kind));
+            let ranges = storages().map(|storage| kind_range(storage, kind));
             engine
                 .sizes(Space::State, &ranges.collect::<Vec<_>>())
                 .iter()
                 .sum()
         };
-        self.add(LIVE, bytes(state_kind::CURRENT));
-        self.add(
-            HISTORY,
-            bytes(state_kind::HISTORY) + bytes(state_kind::CHANGES),
-        );
+        // Current and past values share their files, so the states' own counts divide them.
+        let values = bytes(state_kind::VALUE) + engine.stats().blob_bytes;
+        let live = storages().filter_map(|storage| live_value_bytes(engine, storage).ok());
+        let live_values = live.sum::<u64>().min(values);
+        self.add(LIVE, bytes(state_kind::CURRENT) + live_values);
+        let records = bytes(state_kind::HISTORY) + bytes(state_kind::CHANGES);
+        self.add(HISTORY, records + values - live_values);
     }
 
     fn database(&mut self, stats: &Stats) {

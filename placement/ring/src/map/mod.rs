@@ -8,7 +8,7 @@ pub mod wire;
 pub use cluster_map::{ClusterMap, MapError};
 pub use content::{Group, GroupState, MapContent, Node, Replica, ReplicaRole, Roles};
 pub use under_way::{
-    LEVEL, NextRules, PRIVILEGES_LEVEL, PlannedMove, ReplicaChange, RulesChange, UnderWay,
-    VnodeMove,
+    LEVEL, NextRules, PRIVILEGES_LEVEL, PlannedMove, ReplicaChange, RulesChange,
+    SEPARATE_VALUES_LEVEL, UnderWay, VnodeMove,
 };
 pub use wire::DecodeError;

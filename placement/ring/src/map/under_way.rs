@@ -15,7 +15,11 @@ use crate::{Group, GroupId, NodeId, ReplicaId, Revision, Rules, VnodeSet};
 /// | 4 | nodes of ZooKeeper's clients |
 /// | 5 | transactions over groups that their coordinator decides without preparing them |
 /// | 6 | lease owners, the compaction privilege |
-pub const LEVEL: u32 = 6;
+/// | 7 | large values that are compressed and stored apart from their keys |
+pub const LEVEL: u32 = 7;
+
+/// The format level from which groups convert their data to separately stored values.
+pub const SEPARATE_VALUES_LEVEL: u32 = 7;
 
 /// The format level from which leases record their owner and roles record the compaction privilege.
 pub const PRIVILEGES_LEVEL: u32 = 6;

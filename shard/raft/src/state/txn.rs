@@ -72,6 +72,11 @@ impl Txn {
         self.bytes
     }
 
+    /// Counts memory that the state machine holds until this batch is written, so that the batch stays bounded.
+    pub fn holds(&mut self, bytes: usize) {
+        self.bytes += bytes;
+    }
+
     /// The first part of each key.
     pub fn storage(&self) -> keys::StorageId {
         self.storage

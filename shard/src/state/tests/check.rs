@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use caucus_api::shard::{Event, Record};
+use caucus_engine::Error;
 use caucus_engine::keys::state_kind;
 use caucus_ring::VnodeSet;
 use prost::Message;
 
 use super::super::changes::Past;
-use super::super::versions::{self, RangeScan, ReadAt};
+use super::super::range_scan::{FirstKeys, KeyRange, Totals};
+use super::super::versions::{self, Needs, ReadAt};
 use super::super::{leases, record};
 use super::generators::LEASES;
 use super::harness::Rig;
@@ -54,6 +56,7 @@ pub(super) fn check(rig: &Rig, history: &History) -> Result<(), String> {
         .concat();
         sum = sum.wrapping_add(record::hash(&at, &lease.encode_to_vec()));
     }
+    rig.check_values()?;
     same!(rig.records(), wanted);
     same!(rig.published.hash().hash, sum, "the hash");
     // Also those that were read after an earlier round.
@@ -61,10 +64,12 @@ pub(super) fn check(rig: &Rig, history: &History) -> Result<(), String> {
     for key in KEYS {
         let read = || {
             let vnode = model.vnode(key);
-            versions::get(&**view.engine(), view.storage(), vnode, key, ReadAt::Now)
+            let place = (view.storage(), vnode);
+            versions::read(&**view.engine(), place, key, ReadAt::Now, Needs::Value)
         };
         let found = rig.published.records().get(view.storage(), key, read);
         let found = found.map_err(|error| error.to_string())?;
+        let found = found.map(|found| found.record);
         same!(found.as_ref(), model.keys.get(key), "what readers find");
     }
     same!(rig.published.scope().owned, owned());
@@ -121,7 +126,6 @@ pub(super) fn check_past(rig: &Rig, history: &History) -> Result<(), String> {
     let model = &history.model;
     let view = rig.view();
     let (reader, storage) = (&**view.engine(), view.storage());
-    let occupied = rig.published.occupied();
     for revision in 0..=model.highest + 1 {
         let when = ReadAt::Revision(revision);
         let mut wanted = BTreeMap::new();
@@ -130,12 +134,7 @@ pub(super) fn check_past(rig: &Rig, history: &History) -> Result<(), String> {
             same!(found, model.at(key, revision), "{key:?} at {revision}");
             wanted.extend(found.map(|found| (key.clone(), found)));
         }
-        let all = (&b""[..], &b""[..]);
-        let mut scan = RangeScan::open(reader, storage, &occupied, all, when, 3).unwrap();
-        let mut found = BTreeMap::new();
-        while let Some((key, record)) = scan.next().unwrap() {
-            found.insert(key, record);
-        }
+        let found = read_range(rig, (b"", b""), when)?;
         same!(found, wanted, "all keys at {revision}");
     }
     let mut changes: Vec<&Changed> = model.changes.iter().collect();
@@ -186,6 +185,38 @@ pub(super) fn check_past(rig: &Rig, history: &History) -> Result<(), String> {
         "the index of changes"
     );
     Ok(())
+}
+
+/// The records of a range. A count must agree with them.
+pub(super) fn read_range(
+    rig: &Rig,
+    (start, end): (&[u8], &[u8]),
+    when: ReadAt,
+) -> Result<BTreeMap<Bytes, Record>, String> {
+    let (view, scope) = (rig.view(), rig.published.scope());
+    let (reader, storage) = (&**view.engine(), view.storage());
+    let range = KeyRange {
+        reader,
+        storage,
+        vnodes: &rig.published.occupied(),
+        start,
+        end,
+        when,
+        routing: scope.routing.as_ref(),
+    };
+    let mut scan = range.scan(3, &FirstKeys::new()).unwrap();
+    let (mut found, mut totals) = (BTreeMap::new(), Totals::default());
+    while let Some((key, stored)) = scan.next().unwrap() {
+        assert!(found.last_key_value().is_none_or(|(last, _)| *last < key));
+        let record = stored.load(reader, storage, &key);
+        let record = record.map_err(|error| error.to_string())?;
+        totals.keys += 1;
+        totals.bytes += (key.len() + record.value.len()) as u64;
+        found.insert(key, record);
+    }
+    let counted = range.count::<Error>(&scan.into_first_keys(), &mut |_| Ok(()));
+    same!(counted, Ok(totals), "the count");
+    Ok(found)
 }
 
 fn encoded(record: &Option<Record>) -> Bytes {

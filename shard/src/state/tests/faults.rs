@@ -13,7 +13,7 @@ use super::history::{History, acts};
 use super::model::Fault;
 use super::random::{crash, is_the_models, items_max, search, survives};
 
-const SEED: u64 = 5;
+const SEED: u64 = 6;
 /// Histories in which each mistake must be met.
 const CASES: u32 = 2_000;
 
@@ -79,6 +79,7 @@ fn a_snapshot_that_lacks_anything_is_found_out() {
         state_kind::CHANGES,
         state_kind::ATTACHED,
         state_kind::OPEN,
+        state_kind::VALUE,
     ];
     for kind in kinds {
         let strategy = (acts(), items_max());
@@ -92,7 +93,9 @@ fn a_snapshot_that_lacks_anything_is_found_out() {
             // Only by what it answers and the hash that it tells; for what readers need, by what they see.
             let told = lacking.one_by_one(&history.entries[half..]);
             let silent = [state_kind::HISTORY, state_kind::CHANGES].contains(&kind);
+            let indexed = [state_kind::ATTACHED, state_kind::VALUE].contains(&kind);
             let differs = told != answers
+                || (indexed && super::check::check(&lacking, &history).is_err())
                 || lacking.published.hash() != straight.published.hash()
                 || (silent && super::check::check_past(&lacking, &history).is_err());
             if differs { Err(String::new()) } else { Ok(()) }

@@ -8,12 +8,15 @@ use bytes::Bytes;
 use caucus_engine::memory::MemoryEngine;
 use caucus_engine::{Direction, Engine, Error, Space, WriteBatch, keys};
 use caucus_raft::{Position, StateMachine, StateView, Txn};
+use caucus_ring::Vnode;
 use prost::Message;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::super::record::{JournalRecord, VnodeRecord};
 use super::super::replica_view::ReplicaView;
-use super::super::{Applied, GroupState};
+use super::super::values::{self, Stored};
+use super::super::{Applied, GroupState, live_value_bytes};
+use super::check::same;
 
 /// `record` of [`keys::meta`]: the applied index, as the Raft adapter keeps it beside the state.
 const META_APPLIED: u8 = 1;
@@ -223,9 +226,42 @@ impl Rig {
         current
             .map(|(key, value)| {
                 let vnode = u16::from_be_bytes([key[1], key[2]]);
-                ((vnode, key[3..].to_vec()), value)
+                let place = (Vnode(vnode), &key[3..]);
+                let whole = values::encoded(&*self.engine, self.storage, place, value.into());
+                ((vnode, key[3..].to_vec()), whole.unwrap().to_vec())
             })
             .collect()
+    }
+
+    /// The number of pairs of one kind.
+    pub(super) fn pairs_of(&self, kind: u8) -> usize {
+        self.dump().keys().filter(|key| key[0] == kind).count()
+    }
+
+    /// Checks that each separately stored value has exactly one head, and that the sizes of the live ones are accounted for.
+    pub(super) fn check_values(&self) -> Result<(), String> {
+        let (mut owned, mut present, mut live) = (Vec::new(), Vec::new(), 0);
+        for (key, stored) in self.dump() {
+            let at = [&self.storage.to_be_bytes()[..], &key].concat();
+            let current = keys::parse_current(self.storage, &at);
+            let past = keys::parse_history(self.storage, &at);
+            let (vnode, named) = match (current, &past) {
+                (Some(current), _) => current,
+                (_, Some((vnode, named, _))) => (*vnode, &named[..]),
+                _ => {
+                    present.extend((key[0] == keys::state_kind::VALUE).then(|| at.clone().into()));
+                    continue;
+                }
+            };
+            let stored = Stored::decode(Vnode(vnode), stored.into()).unwrap();
+            owned.extend(stored.value_key(self.storage, named));
+            live += current.map_or(0, |_| u64::from(stored.packed_bytes()));
+        }
+        owned.sort();
+        same!(owned, present as Vec<Bytes>, "the values of the heads");
+        same!(live_value_bytes(&*self.engine, self.storage), Ok(live));
+        same!(self.published.value_bytes().values().sum::<u64>(), live);
+        Ok(())
     }
 }
 

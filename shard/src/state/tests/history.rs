@@ -4,16 +4,18 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use caucus_api::shard::{
-    Abort, Batch, Bootstrap, Command, Commit, Compact, Compared, Condition, Decide, Delete, Forget,
-    Part, Participant, Prepare, Problem, Put, Record, RequestId, Revisions, SessionProgress,
-    Settle, Txn, Unit, Write,
+    Abort, Batch, Bootstrap, Command, Commit, Compact, Compared, Condition, Convert, Decide,
+    Delete, Forget, Part, Participant, Prepare, Problem, Put, Record, RequestId, Revisions,
+    SessionProgress, Settle, Txn, Unit, Write,
 };
 use caucus_api::{CommandBody, ConditionKind, ProblemKind, TxnOp, WriteAction};
+use caucus_engine::keys::state_kind;
 use caucus_ring::{Ring, Rule, RuleEntry, Rules, VnodeSet, wire};
 use proptest::prelude::*;
 use prost::Message;
 
 use super::super::Verdict;
+use super::super::packing::pack_write;
 use super::generators::{Attach, Plan, Tree, VALUES, attach, tree};
 use super::harness::Entry;
 use super::model::{Fault, Model};
@@ -105,6 +107,8 @@ pub(super) enum Act {
     Elsewhere(u8),
     /// All that was replaced up to so many revisions ago.
     Compact(u8),
+    /// A step of the conversion, up to a vnode of CURRENT or HISTORY.
+    Convert(u8),
     /// A command that has nothing to do.
     Idle,
     /// The first command once more.
@@ -176,6 +180,7 @@ pub(super) fn acts() -> impl Strategy<Value = Vec<Act>> {
         2 => (0..8_u8).prop_map(Act::Compact),
         1 => any::<u8>().prop_map(|_| Act::Idle),
         1 => Just(Act::Bootstrap),
+        3 => (0..3 * VNODES as u8).prop_map(Act::Convert),
     ];
     prop::collection::vec(act, 1..30)
 }
@@ -228,6 +233,9 @@ pub(super) struct History {
     decided: BTreeMap<u64, u64>,
     /// Prepares that others asked this group for.
     asked: BTreeMap<u64, Bytes>,
+    /// The revisions that were granted as names of attempts.
+    names: Vec<u64>,
+    separates_values: bool,
 }
 
 #[derive(Default)]
@@ -258,6 +266,8 @@ impl History {
             attempts: Vec::new(),
             decided: BTreeMap::new(),
             asked: BTreeMap::new(),
+            names: Vec::new(),
+            separates_values: false,
         };
         history.push(bootstrap(), None);
         history
@@ -295,6 +305,12 @@ impl History {
                 self.push(command(nothing), None);
             }
             Act::Bootstrap => self.push(bootstrap(), None),
+            Act::Convert(step) => {
+                let (kind, vnode) = (step / VNODES as u8, step % VNODES as u8);
+                let until = vec![state_kind::CURRENT + kind, 0, vnode].into();
+                self.separates_values = true;
+                self.push(command(CommandBody::Convert(Convert { until })), None);
+            }
             Act::Compact(back) => {
                 let revision = self.model.highest.saturating_sub(u64::from(*back));
                 self.model.compact(revision);
@@ -332,7 +348,12 @@ impl History {
             true => self.model.highest + 1,
             false => self.granted.max(self.model.highest) + 1,
         };
-        let first_revision = free.saturating_add_signed(gap).max(1);
+        let mut first_revision = free.saturating_add_signed(gap).max(1);
+        // The oracle grants no revision twice, so no Prepare can take the name of a settled attempt.
+        let block = first_revision..first_revision + writes.len() as u64;
+        if self.names.iter().any(|name| block.contains(name)) {
+            first_revision = self.granted.max(self.model.highest) + 1;
+        }
         let last = first_revision + writes.len() as u64;
         self.granted = self.granted.max(last);
         // Time stands still now and then, and a new leader's lags behind.
@@ -350,7 +371,7 @@ impl History {
         });
     }
 
-    pub(super) fn batch(&mut self, batch: Batch) {
+    pub(super) fn batch(&mut self, mut batch: Batch) {
         let verdicts = self.model.batch(self.next_index(), &batch);
         for verdict in &verdicts {
             if let Verdict::Prepared { attempt, .. } = verdict
@@ -358,6 +379,9 @@ impl History {
             {
                 self.attempts.push(*attempt);
             }
+        }
+        if self.separates_values {
+            batch.writes = batch.writes.iter().map(pack_write).collect();
         }
         self.push(command(CommandBody::Batch(batch)), Some(verdicts));
     }
@@ -503,6 +527,7 @@ impl History {
                     unreachable!("it is one");
                 };
                 prepare.attempt = self.grant();
+                self.names.push(prepare.attempt);
                 let compares = prepare.txn.as_ref().map_or(0, compares);
                 let compared = (0..compares).map(|number| Compared {
                     keys: u64::from(found >> (number % 8) & 1),

@@ -5,6 +5,8 @@
 
 mod cases;
 mod check;
+mod conversion;
+mod counting;
 mod faults;
 mod generators;
 mod harness;
@@ -14,7 +16,9 @@ mod malformed;
 mod model;
 mod moves;
 mod past;
+mod pods;
 mod prepared;
 mod random;
 mod rules;
+mod work;
 mod znodes;

@@ -7,16 +7,17 @@ use caucus_api::shard::{
 };
 use caucus_api::txn::{TxnBuilder, lease_step};
 use caucus_api::{CommandBody, LeaseStepKind, WriteAction};
+use caucus_engine::keys::state_kind;
 use caucus_ring::{Ring, Rules, Vnode, VnodeSet, wire};
 use prost::Message;
 
 use super::super::changes::{self, Past};
 use super::super::departure::Departure;
 use super::super::versions::{self, ReadAt};
-use super::super::{Applied, MoveStep, Refusal, Verdict};
+use super::super::{Applied, MoveStep, Refusal, Verdict, layout};
 use super::harness::{Entry, Rig};
 
-const VNODES: u32 = 16;
+pub(super) const VNODES: u32 = 16;
 const MOVE: u64 = 7;
 
 /// A group of one replica.
@@ -28,11 +29,12 @@ pub(super) struct Side {
 
 impl Side {
     pub(super) fn new(group: u32, owned: std::ops::Range<u16>) -> Side {
-        let mut side = Side {
-            group,
-            rig: Rig::memory(1000),
-            index: 0,
-        };
+        Side::on(Rig::memory(1000), group, owned)
+    }
+
+    pub(super) fn on(rig: Rig, group: u32, owned: std::ops::Range<u16>) -> Side {
+        let index = 0;
+        let mut side = Side { group, rig, index };
         let owned: VnodeSet = owned.map(Vnode).collect();
         side.step::<Applied>(CommandBody::Bootstrap(Bootstrap {
             group,
@@ -44,7 +46,10 @@ impl Side {
         side
     }
 
-    fn step<T: std::any::Any + Send + Sync>(&mut self, command: CommandBody) -> Option<T> {
+    pub(super) fn step<T: std::any::Any + Send + Sync>(
+        &mut self,
+        command: CommandBody,
+    ) -> Option<T> {
         self.index += 1;
         let command = Command {
             command: Some(command),
@@ -55,6 +60,14 @@ impl Side {
         };
         let mut answers = self.rig.answered(&[entry]).unwrap();
         answers.pop().flatten()
+    }
+
+    /// Takes the next step of the conversion, as a leader does; `false` if none remains.
+    pub(super) fn convert(&mut self, bytes_max: usize) -> bool {
+        let view = self.rig.view();
+        let step = layout::next_step(&**view.engine(), view.storage(), bytes_max).unwrap();
+        step.map(|step| self.step::<()>(CommandBody::Convert(step)))
+            .is_some()
     }
 
     pub(super) fn moves(&mut self, command: CommandBody) -> MoveStep {
@@ -174,6 +187,59 @@ fn freeze(moved: &VnodeSet) -> CommandBody {
         r#move: MOVE,
         vnodes: moved.to_packed().into(),
     })
+}
+
+/// A whole move that nothing interrupts.
+pub(super) fn move_vnodes(from: &mut Side, to: &mut Side, moved: &VnodeSet, revision: u64) {
+    assert_eq!(to.moves(adopt(moved, 1)), MoveStep::Done);
+    assert_eq!(from.moves(freeze(moved)), MoveStep::Done);
+    let mut reading = begin(from, moved);
+    let part = tell(&mut reading, to, 1, 0);
+    assert_eq!(send(to, 1, part, reading.end().unwrap()), MoveStep::Done);
+    assert_eq!(to.write(revision, &take()), Verdict::Stepped);
+    while from.moves(CommandBody::LetGo(MOVE)) != MoveStep::Done {}
+}
+
+/// A key changes during a move, so the destination replaces a current record whose value then arrives again as history.
+#[test]
+fn large_values_move_between_groups_of_either_layout() {
+    let value = |number: u8| Bytes::from(vec![number; 3000]);
+    for (from_converted, to_converted) in [(false, true), (true, false), (true, true)] {
+        let (mut from, mut to) = (Side::new(1, 0..8), Side::new(2, 8..16));
+        for (side, converted) in [(&mut from, from_converted), (&mut to, to_converted)] {
+            while converted && side.convert(usize::MAX) {}
+        }
+        let (moved, key) = (VnodeSet::single(Vnode(3)), key(3, 0));
+        let write = |from: &mut Side, number: u8| {
+            let mut write = put(number.into(), &key, "", 0);
+            if let Some(WriteAction::Put(put)) = &mut write.action {
+                put.value = value(number);
+            }
+            from.done(number.into(), &write);
+        };
+        write(&mut from, 1);
+        write(&mut from, 2);
+        assert_eq!(to.moves(adopt(&moved, 1)), MoveStep::Done);
+        let mut reading = begin(&from, &moved);
+        let part = tell(&mut reading, &mut to, 1, 0);
+        write(&mut from, 3);
+        write(&mut from, 4);
+        assert_eq!(from.moves(freeze(&moved)), MoveStep::Done);
+        let (published, view) = (from.rig.published.clone(), from.rig.view());
+        assert!(reading.go_on(true, &published, &view).unwrap());
+        let part = tell(&mut reading, &mut to, 1, part);
+        let end = reading.end().unwrap();
+        assert_eq!(send(&mut to, 1, part, end), MoveStep::Done);
+        assert_eq!(to.write(40, &take()), Verdict::Stepped);
+        assert_eq!(to.rig.published.hash().hash, published.hash().hash);
+        for number in 1..=4 {
+            assert_eq!(to.value(&key, number.into()), Some(value(number)));
+        }
+        while from.moves(CommandBody::LetGo(MOVE)) != MoveStep::Done {}
+        assert_eq!(from.rig.check_values(), Ok(()));
+        assert_eq!(to.rig.check_values(), Ok(()));
+        assert_eq!(to.rig.pairs_of(state_kind::VALUE), 4);
+    }
 }
 
 /// Values, what they were before, who has done it, and leases: all is there afterwards, and nothing where it was.

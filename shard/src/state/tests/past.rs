@@ -15,8 +15,9 @@ use proptest::prelude::*;
 use prost::Message;
 
 use super::super::changes::{self, Past};
-use super::super::versions::{self, RangeScan, ReadAt};
+use super::super::versions::{self, ReadAt};
 use super::super::{GroupState, Verdict};
+use super::check::read_range;
 use super::harness::{Entry, Rig};
 use super::history::{History, KEYS, bootstrap, command, rules};
 use crate::compaction;
@@ -229,22 +230,13 @@ impl World {
     fn check(&mut self) {
         let compacted = self.compacted;
         assert_eq!(self.rig().published.compacted(), compacted);
-        let view = self.rig().view();
-        let occupied = self.rig().published.occupied();
+        let rig = self.rig.as_ref().unwrap();
+        let view = rig.view();
         for (revision, state) in self.states.range(compacted..) {
             for when in [*revision, revision + 1] {
                 // The revision after belongs to the same state: revisions are three apart.
                 let read = |start: &[u8], end: &[u8]| {
-                    let reader = &**view.engine();
-                    let at = ReadAt::Revision(when);
-                    let scan =
-                        RangeScan::open(reader, view.storage(), &occupied, (start, end), at, 3);
-                    let (mut scan, mut found) = (scan.unwrap(), State::new());
-                    while let Some((key, record)) = scan.next().unwrap() {
-                        assert!(found.last_key_value().is_none_or(|(last, _)| *last < key));
-                        found.insert(key, record);
-                    }
-                    found
+                    read_range(rig, (start, end), ReadAt::Revision(when)).unwrap()
                 };
                 assert_eq!(read(b"", b""), *state, "at {when}");
                 let (start, end) = (KEYS[1].min(KEYS[4]), KEYS[1].max(KEYS[4]));

@@ -5,7 +5,6 @@ use caucus_engine::memory::MemoryEngine;
 use caucus_ring::{Vnode, VnodeSet};
 use proptest::prelude::*;
 use proptest::test_runner::{RngSeed, TestCaseError, TestError, TestRunner};
-use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use super::check::{check, check_past, same};
@@ -13,7 +12,7 @@ use super::harness::{Entry, Rig, hash};
 use super::history::{Act, History, KEYS, acts};
 use super::model::Fault;
 
-/// Names the random numbers of a run again: what a failed one prints.
+/// Selects another seed than the fixed one.
 const SEED: &str = "CAUCUS_PROPERTY_SEED";
 /// Histories of the longest property: up to 100 operations each.
 const CASES: u32 = 2_000;
@@ -26,7 +25,7 @@ fn property<S: Strategy>(
     test: impl Fn(S::Value) -> Result<(), String>,
 ) {
     let chosen = std::env::var(SEED).ok().and_then(|seed| seed.parse().ok());
-    let seed = chosen.unwrap_or_else(|| RandomState::new().hash_one(name));
+    let seed = chosen.unwrap_or_else(|| xxhash_rust::xxh3::xxh3_64(name.as_bytes()));
     if let Err(error) = search(seed, cases, strategy, test) {
         panic!("{error}\nTo see it again: {SEED}={seed} cargo test -p caucus-shard {name}");
     }

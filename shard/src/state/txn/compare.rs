@@ -10,6 +10,7 @@ use caucus_planted as planted;
 use super::tree;
 use super::view::{Trouble, View};
 use crate::state::number;
+use crate::state::versions::Needs;
 
 /// The findings of each compare of a tree in this group.
 pub(crate) fn survey(txn: &Txn, view: &View<'_>) -> Result<Vec<Compared>, Trouble> {
@@ -33,14 +34,19 @@ fn look(compare: &Compare, view: &View<'_>) -> Result<Compared, Trouble> {
     let Some(span) = &compare.span else {
         return Ok(Compared::default());
     };
+    let of_value = matches!(compare.target, Some(Target::Value(_) | Target::Number(_)));
+    let needs = Needs::value_if(of_value);
     if !span.range {
-        let found = view.read_key(&span.start, None)?;
+        let found = match view.mine(&span.start) {
+            Some(vnode) => view.get_needed(vnode, &span.start, needs)?,
+            None => None,
+        };
         return Ok(Compared {
             keys: u64::from(found.is_some()),
             failed: found.is_some_and(|record| !holds_of(compare, &record)),
         });
     }
-    let found = view.collect(span, None, None)?;
+    let found = view.collect(span, None, None, needs)?;
     Ok(Compared {
         keys: found.len() as u64,
         failed: !found.values().all(|record| holds_of(compare, record)),

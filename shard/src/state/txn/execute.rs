@@ -4,6 +4,7 @@ use bytes::Bytes;
 use caucus_api::arrange::{enough, part};
 use caucus_api::limits::{NUMBER_TYPE, VALUE_BYTES_MAX};
 use caucus_api::shard::change::By;
+use caucus_api::shard::range_read::Target;
 use caucus_api::shard::{
     Answer, Change, Changed, Item, Place, Placed, Problem, Put, RangeRead, Ranged, Record, Remove,
     Removed, Span, Txn,
@@ -14,6 +15,7 @@ use super::sequence;
 use super::tree::{self, Step};
 use super::view::{Trouble, View};
 use super::znode;
+use crate::state::versions::Needs;
 use crate::state::{number, record};
 
 /// The problems of operations of a tree on what stands there, each for itself.
@@ -59,17 +61,17 @@ fn check(step: &Step<'_>, view: &View<'_>) -> Result<(), Trouble> {
         Some(TxnOp::Range(range)) => {
             let at = Some(range.revision).filter(|revision| *revision != 0);
             if let Some(span) = &range.span {
-                view.collect(span, at, enough(range))?;
+                view.collect(span, at, enough(range), Needs::Head)?;
             }
         }
         Some(TxnOp::Remove(remove)) => {
             if let Some(span) = &remove.span {
-                view.collect(span, None, None)?;
+                view.collect(span, None, None, Needs::Head)?;
             }
         }
         Some(TxnOp::Place(place)) => {
             if let Some(vnode) = view.mine(&place.key) {
-                let old = view.get(vnode, &place.key)?;
+                let old = view.get_needed(vnode, &place.key, Needs::Head)?;
                 may_put(place, old.as_ref(), view)?;
             }
         }
@@ -173,7 +175,7 @@ pub(crate) fn would_write(txn: &Txn, path: &[bool], view: &View<'_>) -> Result<b
             Some(TxnOp::Range(_)) => {}
             Some(TxnOp::Remove(remove)) => {
                 if let Some(span) = &remove.span
-                    && !view.collect(span, None, Some(1))?.is_empty()
+                    && !view.collect(span, None, Some(1), Needs::Head)?.is_empty()
                 {
                     return Ok(true);
                 }
@@ -189,13 +191,33 @@ fn read(range: &RangeRead, view: &View<'_>) -> Result<Ranged, Trouble> {
         return Ok(Ranged::default());
     };
     let at = Some(range.revision).filter(|revision| *revision != 0);
-    let found = view.collect(span, at, enough(range))?;
+    let (found, mut unread) = view.collect_heads(span, at, enough(range))?;
     let count = found.len() as u64;
     let items = found.into_iter().map(|(key, record)| Item {
         key,
         record: Some(record),
     });
-    Ok(part(range, items.collect(), count))
+    let mut items: Vec<Item> = items.collect();
+    let mut add_values = |items: &mut [Item]| {
+        let mut records = items
+            .iter_mut()
+            .filter_map(|i| Some((&i.key, i.record.as_mut()?)));
+        records.try_for_each(|(key, record)| view.add_value(&mut unread, key, record))
+    };
+    // Values are read after the filter and the limit, unless they decide the order. Followers discard the answer.
+    let is_wanted = view.store.is_asked && !range.count_only;
+    let sorts_by_value = range.target() == Target::Value;
+    if is_wanted && sorts_by_value {
+        add_values(&mut items)?;
+    }
+    let mut ranged = part(range, items, count);
+    if range.keys_only && !sorts_by_value {
+        let records = ranged.items.iter_mut().flat_map(|item| &mut item.record);
+        records.for_each(|record| record.value.clear());
+    } else if is_wanted {
+        add_values(&mut ranged.items)?;
+    }
+    Ok(ranged)
 }
 
 /// See [`RangeRead::aside`]: neither what is found nor that it can't be read decides anything.
@@ -216,7 +238,8 @@ fn put(place: &Place, view: &mut View<'_>) -> Result<Option<Placed>, Trouble> {
     let Some(vnode) = view.mine(&place.key) else {
         return Ok(None);
     };
-    let old = view.get(vnode, &place.key)?;
+    let needs = Needs::value_if(place.keep_value || place.previous);
+    let old = view.get_needed(vnode, &place.key, needs)?;
     let grant = may_put(place, old.as_ref(), view)?;
     let mut put = place.put.clone().unwrap_or_default();
     put.lease_grant = grant;
@@ -240,7 +263,7 @@ fn delete(remove: &Remove, view: &mut View<'_>) -> Result<Removed, Trouble> {
     let Some(span) = &remove.span else {
         return Ok(Removed::default());
     };
-    let mut found = view.collect(span, None, None)?;
+    let mut found = view.collect(span, None, None, Needs::value_if(remove.previous))?;
     if remove.lease != 0 {
         found.retain(|_, record| {
             record.lease == remove.lease && record.lease_grant == remove.lease_grant

@@ -14,10 +14,11 @@ use caucus_ring::{Vnode, VnodeSet};
 use crate::state::directories;
 use crate::state::known_records::KnownRecords;
 use crate::state::leases::{self, LeaseChanges, LeaseTable};
-use crate::state::record;
+use crate::state::range_scan::{FirstKeys, KeyRange, RangeScan};
 use crate::state::record_cache::RecordCache;
 use crate::state::replica_view::Routing;
-use crate::state::versions::{self, RangeScan, ReadAt};
+use crate::state::values::Stored;
+use crate::state::versions::{self, Needs, ReadAt};
 
 /// The memory of a record beside what is in it.
 const RECORD_BYTES: usize = 128;
@@ -83,23 +84,28 @@ pub(crate) struct LocalStore<'a> {
 }
 
 impl LocalStore<'_> {
-    fn get(&self, vnode: Vnode, key: &[u8], when: ReadAt) -> Result<Option<Record>, Error> {
+    fn find(&self, vnode: Vnode, key: &[u8], when: ReadAt) -> Result<Option<Stored>, Error> {
         let known = match when {
             ReadAt::Now => self.cache.and_then(|cache| cache.peek(key)),
             ReadAt::Revision(_) => None,
         };
-        match known {
+        match known.map(|known| known.as_ref().map(|known| known.stored.as_ref())) {
             Some(None) => return Ok(None),
-            // Of a large one only the head is known.
-            Some(Some(known)) if known.stored.is_some() => {
-                return known.stored.clone().map(record::decode).transpose();
-            }
-            Some(Some(_)) | None => {}
+            Some(Some(Some(stored))) => return Stored::decode(vnode, stored.clone()).map(Some),
+            // The cache omits the bytes of a large inline record.
+            Some(Some(None)) | None => {}
         }
-        let read = || versions::get(self.reader, self.storage, vnode, key, when);
+        let read = || versions::find(self.reader, self.storage, vnode, key, when);
         match self.records.filter(|_| when == ReadAt::Now) {
             Some(records) => records.get(self.storage, key, read),
             None => read(),
+        }
+    }
+
+    fn load(&self, key: &[u8], stored: Stored, needs: Needs) -> Result<Record, Error> {
+        match needs {
+            Needs::Head => Ok(stored.record),
+            Needs::Value => stored.load(self.reader, self.storage, key),
         }
     }
 }
@@ -107,16 +113,27 @@ impl LocalStore<'_> {
 /// Where the records of a range come from, in the order of keys.
 enum Source<'a> {
     Known(btree_map::IntoIter<Bytes, Record>),
-    Engine(RangeScan<'a>),
+    Engine(Box<RangeScan<'a>>),
 }
 
 impl Source<'_> {
-    fn next(&mut self) -> Result<Option<(Bytes, Record)>, Error> {
+    fn next(&mut self) -> Result<Option<(Bytes, Stored)>, Error> {
         match self {
-            Source::Known(known) => Ok(known.next()),
+            Source::Known(known) => Ok(known.next().map(|(key, record)| (key, record.into()))),
             Source::Engine(scan) => scan.next(),
         }
     }
+}
+
+/// The heads whose values have not been read.
+pub(super) type Unread = BTreeMap<Bytes, Stored>;
+
+/// The record without a separately stored value, which is noted as unread.
+fn defer(unread: &mut Unread, key: &Bytes, stored: Stored) -> Record {
+    if stored.is_separate() {
+        unread.insert(key.clone(), stored.clone());
+    }
+    stored.record
 }
 
 /// The store as the transaction sees it.
@@ -187,8 +204,11 @@ impl<'a> View<'a> {
         read
     }
 
-    fn take(&self, key: &[u8], record: &Record) -> Result<(), Trouble> {
-        let bytes = RECORD_BYTES + key.len() + record.value.len() + record.content_type.len();
+    /// Charges a record to the transaction's limit. The value counts even if it is not read: the limit is part of the replicated
+    /// behaviour, so it must not depend on the layout.
+    fn take(&self, key: &[u8], stored: &Stored) -> Result<(), Trouble> {
+        let content_type = &stored.record.content_type;
+        let bytes = RECORD_BYTES + key.len() + stored.value_bytes() + content_type.len();
         let rest = self.room.get().checked_sub(bytes);
         self.room.set(rest.unwrap_or(0));
         match rest {
@@ -205,12 +225,34 @@ impl<'a> View<'a> {
 
     /// The record of a key of this group, as the transaction sees it.
     pub(crate) fn get(&self, vnode: Vnode, key: &[u8]) -> Result<Option<Record>, Trouble> {
-        let found = match self.written.get(key) {
-            Some(written) => written.clone(),
-            None => self.store.get(vnode, key, self.when)?,
+        self.get_needed(vnode, key, Needs::Value)
+    }
+
+    /// Like [`get`](Self::get), for an operation that may not need the value.
+    pub(super) fn get_needed(
+        &self,
+        vnode: Vnode,
+        key: &[u8],
+        needs: Needs,
+    ) -> Result<Option<Record>, Trouble> {
+        let found = self.find(vnode, key, None)?;
+        let found = found.map(|found| self.store.load(key, found, needs));
+        Ok(found.transpose()?)
+    }
+
+    /// Finds and charges a record, as the transaction sees it or as it was.
+    fn find(
+        &self,
+        vnode: Vnode,
+        key: &[u8],
+        was: Option<ReadAt>,
+    ) -> Result<Option<Stored>, Trouble> {
+        let found = match (was, self.written.get(key)) {
+            (None, Some(written)) => written.clone().map(Stored::from),
+            (was, _) => self.store.find(vnode, key, was.unwrap_or(self.when))?,
         };
-        if let Some(record) = &found {
-            self.take(key, record)?;
+        if let Some(found) = &found {
+            self.take(key, found)?;
         }
         Ok(found)
     }
@@ -221,7 +263,11 @@ impl<'a> View<'a> {
         match (vnode, self.written.get(key)) {
             (None, _) => Ok(None),
             (_, Some(written)) => Ok(written.clone()),
-            (Some(vnode), None) => self.store.get(vnode, key, self.when),
+            (Some(vnode), None) => {
+                let found = self.store.find(vnode, key, self.when)?;
+                let found = found.map(|found| self.store.load(key, found, Needs::Value));
+                found.transpose()
+            }
         }
     }
 
@@ -242,25 +288,6 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The record of a key, if it is this group's, as the transaction sees it or as it was.
-    pub(super) fn read_key(
-        &self,
-        key: &Bytes,
-        was: Option<ReadAt>,
-    ) -> Result<Option<Record>, Trouble> {
-        let Some(vnode) = self.mine(key) else {
-            return Ok(None);
-        };
-        let Some(when) = was else {
-            return self.get(vnode, key);
-        };
-        let record = versions::get(self.store.reader, self.store.storage, vnode, key, when)?;
-        if let Some(record) = &record {
-            self.take(key, record)?;
-        }
-        Ok(record)
-    }
-
     /// The records of a span in this group, as the transaction sees them or as of a revision; no more than the
     /// first `enough`.
     pub(crate) fn collect(
@@ -268,22 +295,61 @@ impl<'a> View<'a> {
         span: &Span,
         at: Option<i64>,
         enough: Option<usize>,
+        needs: Needs,
     ) -> Result<BTreeMap<Bytes, Record>, Trouble> {
-        let mut found = BTreeMap::new();
-        let (at, when) = self.moment(at)?;
-        let LocalStore {
-            reader, storage, ..
-        } = self.store;
-        if !span.range {
-            let record = self.read_key(&span.start, at.map(|_| when))?;
-            found.extend(record.map(|record| (span.start.clone(), record)));
-            return Ok(found);
+        let (mut found, mut unread) = self.collect_heads(span, at, enough)?;
+        if needs == Needs::Value {
+            for (key, record) in &mut found {
+                self.add_value(&mut unread, key, record)?;
+            }
         }
+        Ok(found)
+    }
+
+    /// Completes a record of [`collect_heads`](Self::collect_heads).
+    pub(super) fn add_value(
+        &self,
+        unread: &mut Unread,
+        key: &[u8],
+        record: &mut Record,
+    ) -> Result<(), Error> {
+        if let Some(stored) = unread.remove(key) {
+            *record = self.store.load(key, stored, Needs::Value)?;
+        }
+        Ok(())
+    }
+
+    /// Like [`collect`](Self::collect), but separately stored values are left empty.
+    pub(super) fn collect_heads(
+        &self,
+        span: &Span,
+        at: Option<i64>,
+        enough: Option<usize>,
+    ) -> Result<(BTreeMap<Bytes, Record>, Unread), Trouble> {
+        let (at, when) = self.moment(at)?;
+        if span.range {
+            return self.collect_range(span, (at, when), enough);
+        }
+        let (mut found, mut unread) = (BTreeMap::new(), Unread::new());
+        if let Some(vnode) = self.mine(&span.start)
+            && let Some(stored) = self.find(vnode, &span.start, at.map(|_| when))?
+        {
+            found.insert(span.start.clone(), defer(&mut unread, &span.start, stored));
+        }
+        Ok((found, unread))
+    }
+
+    fn collect_range(
+        &self,
+        span: &Span,
+        (at, when): (Option<u64>, ReadAt),
+        enough: Option<usize>,
+    ) -> Result<(BTreeMap<Bytes, Record>, Unread), Trouble> {
+        let (mut found, mut unread) = (BTreeMap::new(), Unread::new());
         let named = VnodeSet::from_packed(&span.vnodes).unwrap_or_default();
         let vnodes = named
             .intersection(self.store.vnodes)
             .intersection(self.store.occupied);
-        let range = (&span.start[..], &span.end[..]);
         // What is written may remove as many of those that are found.
         let enough = enough.unwrap_or(usize::MAX);
         let wanted = enough.saturating_add(self.written.len());
@@ -293,16 +359,17 @@ impl<'a> View<'a> {
         let mut source = match known {
             Some(known) => Source::Known(known.into_iter()),
             None => {
-                let scan = RangeScan::open(reader, storage, &vnodes, range, when, wanted)?;
-                Source::Engine(scan)
+                let range = self.range(span, &vnodes, when);
+                Source::Engine(range.scan(wanted, &FirstKeys::new())?.into())
             }
         };
         let mut last = None;
-        while let Some((key, record)) = source.next()? {
+        while let Some((key, stored)) = source.next()? {
             if found.len() >= TXN_KEYS_MAX {
                 return Err(Trouble::problem(ProblemKind::TooManyKeys));
             }
-            self.take(&key, &record)?;
+            self.take(&key, &stored)?;
+            let record = defer(&mut unread, &key, stored);
             let cut = found.len() + 1 == wanted;
             last = cut.then(|| key.clone());
             found.insert(key, record);
@@ -310,11 +377,13 @@ impl<'a> View<'a> {
                 break;
             }
         }
-        if let Some((cache, name)) = directory.filter(|_| !is_known && last.is_none()) {
+        let is_whole = last.is_none() && unread.is_empty();
+        if let Some((cache, name)) = directory.filter(|_| !is_known && is_whole) {
             cache.keep_directory(name, &found);
         }
         if at.is_none() {
             self.overlay(span, &mut found)?;
+            unread.retain(|key, _| !self.written.contains_key(key));
         }
         if let Some(last) = last {
             // Behind it there may be others before what is written.
@@ -323,7 +392,20 @@ impl<'a> View<'a> {
         while found.len() > enough {
             found.pop_last();
         }
-        Ok(found)
+        Ok((found, unread))
+    }
+
+    fn range<'r>(&'r self, span: &'r Span, vnodes: &'r VnodeSet, when: ReadAt) -> KeyRange<'r> {
+        let is_apply = self.store.cache.is_some();
+        KeyRange {
+            reader: self.store.reader,
+            storage: self.store.storage,
+            vnodes,
+            start: &span.start,
+            end: &span.end,
+            when,
+            routing: (!is_apply).then_some(self.store.routing),
+        }
     }
 
     /// The directory that a span is, where the state machine itself reads all of it as it is.
@@ -383,8 +465,9 @@ impl<'a> View<'a> {
             }
             match record {
                 Some(record) => {
-                    self.take(key, record)?;
-                    found.insert(key.clone(), record.clone());
+                    let stored = Stored::from(record.clone());
+                    self.take(key, &stored)?;
+                    found.insert(key.clone(), stored.record);
                 }
                 None => _ = found.remove(key),
             }
@@ -410,8 +493,8 @@ fn has_keys(
         if left == attached {
             break;
         }
-        let before = store.get(store.routing.vnode(key), key, ReadAt::Now)?;
-        left += u64::from(names(&before));
+        let before = store.find(store.routing.vnode(key), key, ReadAt::Now)?;
+        left += u64::from(before.is_some_and(|before| before.record.lease == lease));
     }
     Ok(left < attached)
 }

@@ -16,6 +16,7 @@ use caucus_api::{ProblemKind, ZnodeKind, ZnodeRefusal, ZnodeStepKind};
 use super::locks::ReadWriteSet;
 use super::view::{Trouble, View};
 use crate::state::leases;
+use crate::state::versions::Needs;
 
 /// Every tree has these. The second is what the first one's only child is called; nobody deletes them.
 const FOUNDED: [(&str, u32); 4] = [
@@ -331,7 +332,11 @@ impl Act<'_, '_> {
             range: true,
             vnodes: self.view.store.vnodes.to_packed().into(),
         };
-        if !self.view.collect(&all, None, Some(1))?.is_empty() {
+        if !self
+            .view
+            .collect(&all, None, Some(1), Needs::Head)?
+            .is_empty()
+        {
             return Err(ZnodeRefusal::Occupied.into());
         }
         for (path, children) in FOUNDED {

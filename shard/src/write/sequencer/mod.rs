@@ -33,6 +33,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use self::answers::{answered, finish, refuse};
 use crate::Options;
 use crate::replica::Replica;
+use crate::state::packing::pack_write;
 use crate::state::txn::ReadWriteSet;
 use crate::state::{Holder, Refusal};
 use crate::txn::TxnCoordinator;
@@ -250,10 +251,14 @@ impl Sequencer {
             SpaceState::Ok => 0,
             SpaceState::Low | SpaceState::Full => REPLACED_LOW_MAX,
         };
+        let logged = |job: &WriteJob| match self.replica.published.separates_values() {
+            true => pack_write(&job.encoded),
+            false => job.encoded.clone(),
+        };
         let batch = Batch {
             replace_max,
             first_revision,
-            writes: jobs.iter().map(|job| job.encoded.clone()).collect(),
+            writes: jobs.iter().map(logged).collect(),
             progress: self.sessions.of(&sessions),
             time_ms,
             forget_before_ms,

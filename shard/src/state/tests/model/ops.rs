@@ -197,8 +197,7 @@ fn compute(change: &Change, sight: &Sight<'_>, world: &mut World) -> Result<Chan
         content_type,
         lease: kept.lease,
         lease_grant: kept.lease_grant,
-        lease_open: 0,
-        version: 0,
+        ..Put::default()
     };
     Ok(Changed {
         record: Some(world.put(&change.key, put, sight.revision)),

@@ -136,6 +136,16 @@ impl Sight<'_> {
 
     /// The part of this group in an answer of several: all that may be in it.
     pub(super) fn share(&self, range: &RangeRead, world: &World) -> Result<Ranged, ProblemKind> {
+        let mut share = self.share_with_values(range, world)?;
+        // The merge needs values only to sort by them.
+        if range.keys_only && range.target() != caucus_api::shard::range_read::Target::Value {
+            let records = share.items.iter_mut().flat_map(|item| &mut item.record);
+            records.for_each(|record| record.value.clear());
+        }
+        Ok(share)
+    }
+
+    fn share_with_values(&self, range: &RangeRead, world: &World) -> Result<Ranged, ProblemKind> {
         if range.count_only || !first_only(range) {
             let whole = RangeRead {
                 keys_only: false,

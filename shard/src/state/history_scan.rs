@@ -1,0 +1,239 @@
+//! The records of a range that were valid at a revision and have been replaced or deleted since.
+//!
+//! There are two ways to find them. A walk through HISTORY costs as much as the range's retained history. The index of changes
+//! names them at a cost of the group's writes since the revision. Neither cost is known in advance, so the scan advances both in
+//! step and continues with the index if that finishes first. The total is proportional to the smaller cost: a listing at a recent
+//! revision does not depend on the keys that were deleted before it.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use caucus_engine::keys::{self, state_kind};
+use caucus_engine::{Direction, Error, Scan, Space};
+use caucus_ring::Vnode;
+
+use super::changes;
+use super::range_scan::{Cursor, Found, KeyRange, Portion, is_before, successor};
+use super::record::corrupt;
+use super::values::Stored;
+use super::versions::ReadAt;
+
+/// Steps of the walk that cost less than opening the index.
+const FREE_STEPS: usize = 32;
+/// Changes that take about as long to read as one step of the walk.
+const CHANGES_PER_STEP: usize = 4;
+/// The index is abandoned if it names more bytes of keys than this.
+const KEY_BYTES_MAX: usize = 8 << 20;
+
+/// See the module.
+pub(super) struct HistoryScan<'a> {
+    range: KeyRange<'a>,
+    revision: u64,
+    cursor: Cursor<'a>,
+    steps: usize,
+    index: Index<'a>,
+}
+
+/// The state of the search in the index of changes.
+enum Index<'a> {
+    Unopened,
+    Reading(Search<'a>),
+    /// All keys of the range that were replaced or deleted after the revision.
+    Complete(BTreeSet<(Vnode, Bytes)>),
+    Unusable,
+}
+
+struct Search<'a> {
+    scan: Box<dyn Scan + Send + 'a>,
+    keys: BTreeSet<(Vnode, Bytes)>,
+    key_bytes: usize,
+    changes_read: usize,
+}
+
+impl<'a> HistoryScan<'a> {
+    /// `None` if the range needs no history.
+    pub(super) fn open(range: KeyRange<'a>) -> Result<Option<HistoryScan<'a>>, Error> {
+        let ReadAt::Revision(revision) = range.when else {
+            return Ok(None);
+        };
+        let (first, last) = range.vnode_bounds();
+        let from = keys::history_range(range.storage, first.0, range.start).start;
+        let until = history_end(range.storage, last, range.end);
+        let scan = range
+            .reader
+            .scan(Space::State, &from, &until, Direction::Forward)?;
+        Ok(Some(HistoryScan {
+            range,
+            revision,
+            cursor: Cursor::new(scan),
+            steps: 0,
+            index: Index::Unopened,
+        }))
+    }
+
+    /// Reads a part of the range in one vnode. An empty end is open.
+    pub(super) fn read(
+        &mut self,
+        vnode: Vnode,
+        keys: (&[u8], &[u8]),
+        portion: Portion,
+    ) -> Result<Found, Error> {
+        if !matches!(self.index, Index::Complete(_))
+            && let Some(found) = self.walk(vnode, keys, portion)?
+        {
+            return Ok(found);
+        }
+        self.look_up(vnode, keys, portion)
+    }
+
+    /// Takes each key's first record that ends above the revision, if it had begun by then. `None` if the index wins.
+    fn walk(
+        &mut self,
+        vnode: Vnode,
+        (from, until): (&[u8], &[u8]),
+        mut portion: Portion,
+    ) -> Result<Option<Found>, Error> {
+        let storage = self.range.storage;
+        let end = history_end(storage, vnode, until);
+        let (mut found, mut skipped) = (Found::default(), None);
+        self.cursor
+            .seek(keys::history_range(storage, vnode.0, from).start);
+        while let Some((at, stored)) = self.cursor.next_before(&end)? {
+            self.steps += 1;
+            if self.steps > FREE_STEPS && self.advance_index()? {
+                return Ok(None);
+            }
+            let parsed = keys::parse_history(storage, &at);
+            let (_, key, ended) = parsed.ok_or_else(|| corrupt("the key of a past record"))?;
+            if ended <= self.revision {
+                // A seek costs several steps, so it pays only for a key with several old records.
+                if skipped.as_ref() == Some(&key) {
+                    self.seek_version(vnode, &key);
+                }
+                skipped = Some(key);
+                continue;
+            }
+            self.cursor
+                .seek(keys::history_range(storage, vnode.0, &key).end);
+            if !self.add(&mut found, &mut portion, (vnode, key.into()), Some(stored))? {
+                break;
+            }
+        }
+        Ok(Some(found))
+    }
+
+    /// Reads the keys that the index has named.
+    fn look_up(
+        &mut self,
+        vnode: Vnode,
+        (from, until): (&[u8], &[u8]),
+        mut portion: Portion,
+    ) -> Result<Found, Error> {
+        let mut found = Found::default();
+        let Index::Complete(named) = &self.index else {
+            return Ok(found);
+        };
+        let named = named.range((vnode, Bytes::copy_from_slice(from))..);
+        let named = named.take_while(|(of, key)| *of == vnode && is_before(key, until));
+        let named: Vec<Bytes> = named
+            .map(|(_, key)| key.clone())
+            .take(portion.records)
+            .collect();
+        for key in named {
+            self.seek_version(vnode, &key);
+            let end = keys::history_range(self.range.storage, vnode.0, &key).end;
+            let stored = self.cursor.next_before(&end)?.map(|(_, stored)| stored);
+            if !self.add(&mut found, &mut portion, (vnode, key), stored)? {
+                break;
+            }
+        }
+        Ok(found)
+    }
+
+    fn seek_version(&mut self, vnode: Vnode, key: &[u8]) {
+        let above = self.revision.saturating_add(1);
+        let at = keys::history(self.range.storage, vnode.0, key, above);
+        self.cursor.seek(at);
+    }
+
+    /// Adds a record that ended above the revision, unless it also began above it. `false` if the portion is exhausted.
+    fn add(
+        &self,
+        found: &mut Found,
+        portion: &mut Portion,
+        (vnode, key): (Vnode, Bytes),
+        stored: Option<Bytes>,
+    ) -> Result<bool, Error> {
+        let has_room = portion.take(key.len() + stored.as_ref().map_or(0, Bytes::len));
+        if !has_room {
+            found.resume = Some(successor(&key));
+        }
+        let stored = stored.map(|stored| Stored::decode(vnode, stored));
+        if let Some(stored) = stored.transpose()?
+            && stored.record.mod_revision <= self.revision
+        {
+            found.records.push((key, stored));
+        }
+        Ok(has_room)
+    }
+
+    /// Reads as many changes as the walk has paid for; `true` if the index has been read to its end.
+    fn advance_index(&mut self) -> Result<bool, Error> {
+        if matches!(self.index, Index::Unopened) {
+            self.index = self.open_index()?;
+        }
+        let (Index::Reading(search), Some(routing)) = (&mut self.index, self.range.routing) else {
+            return Ok(false);
+        };
+        while search.changes_read < CHANGES_PER_STEP * self.steps {
+            let Some((at, stored)) = search.scan.next()? else {
+                self.index = Index::Complete(std::mem::take(&mut search.keys));
+                return Ok(true);
+            };
+            let first = changes::first_revision(self.range.storage, &at)?;
+            for change in changes::changed(stored)?.changes {
+                search.changes_read += 1;
+                let key = &change.key[..];
+                let is_later = first.saturating_add(change.offset) > self.revision;
+                let is_inside = key >= self.range.start && is_before(key, self.range.end);
+                if change.replaces && is_later && is_inside {
+                    // A copy: the key is a slice of a larger buffer.
+                    let named = (routing.vnode(key), Bytes::copy_from_slice(key));
+                    search.key_bytes += usize::from(search.keys.insert(named)) * key.len();
+                }
+            }
+        }
+        if search.key_bytes > KEY_BYTES_MAX {
+            self.index = Index::Unusable;
+        }
+        Ok(false)
+    }
+
+    fn open_index(&self) -> Result<Index<'a>, Error> {
+        let KeyRange {
+            reader, storage, ..
+        } = self.range;
+        if self.range.routing.is_none()
+            || changes::removed_through(reader, storage)? > self.revision
+        {
+            return Ok(Index::Unusable);
+        }
+        let first = changes::record_start(reader, storage, self.revision.saturating_add(1))?;
+        let start = keys::changes(storage, first.max(1));
+        let end = keys::kind_range(storage, state_kind::CHANGES).end;
+        Ok(Index::Reading(Search {
+            scan: reader.scan(Space::State, &start, &end, Direction::Forward)?,
+            keys: BTreeSet::new(),
+            key_bytes: 0,
+            changes_read: 0,
+        }))
+    }
+}
+
+/// The engine key at which a range ends in a vnode's history; an empty `end` is open.
+fn history_end(storage: keys::StorageId, vnode: Vnode, end: &[u8]) -> Bytes {
+    match end.is_empty() {
+        true => keys::vnode_range(storage, state_kind::HISTORY, vnode.0).end,
+        false => keys::history_range(storage, vnode.0, end).start,
+    }
+}
