@@ -35,10 +35,14 @@ fn put(engine: &dyn Engine, space: Space, numbers: Range<u32>, bytes: usize) {
 }
 
 fn tables(path: &Path) -> Vec<PathBuf> {
+    files(path, "sst")
+}
+
+fn files(path: &Path, extension: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(path.join("db")).expect("list");
     let paths = entries.map(|entry| entry.expect("entry").path());
     paths
-        .filter(|path| path.extension().is_some_and(|ending| ending == "sst"))
+        .filter(|path| path.extension().is_some_and(|ending| ending == extension))
         .collect()
 }
 
@@ -204,4 +208,99 @@ fn a_corrupt_table_is_found_in_the_background_and_remembered() {
         let error = engine.get(space, &key(50)).expect_err("it is corrupt");
         assert_eq!(error.to_string(), format!("storage is corrupt: {expected}"));
     }
+}
+
+/// An engine with one blob file that holds 100 values.
+fn with_blob_file(path: &Path) -> (RocksEngine, PathBuf) {
+    let engine = RocksEngine::open(path, Options::default()).expect("open");
+    engine.enable_blob_files();
+    put(&engine, Space::State, 0..100, 9000);
+    engine.flush().expect("flush");
+    (engine, files(path, "blob").pop().expect("a blob file"))
+}
+
+#[test]
+fn blob_files_hold_large_state_records_once_enabled() {
+    let directory = tempfile::tempdir().expect("directory");
+    let blob_files = || files(directory.path(), "blob");
+    let engine = RocksEngine::open(directory.path(), Options::default()).expect("open");
+    put(&engine, Space::State, 0..100, 3000);
+    engine.compact().expect("compact");
+    assert!(blob_files().is_empty());
+
+    engine.enable_blob_files();
+    put(&engine, Space::State, 100..200, 1100);
+    put(&engine, Space::Log, 0..100, 3000);
+    engine.compact().expect("compact");
+    let (written, stats) = (blob_files(), engine.stats());
+    assert!((300_000..320_000).contains(&stats.blob_bytes), "{stats:?}");
+    assert!((700_000..780_000).contains(&stats.disk_bytes), "{stats:?}");
+    engine.compact().expect("compact");
+    assert_eq!(blob_files(), written, "files without garbage are kept");
+
+    let mut batch = WriteBatch::new();
+    batch.delete_range(Space::State, key(0)..key(10));
+    engine.write(batch).expect("write");
+    drop(engine);
+    let engine = RocksEngine::open(directory.path(), Options::default()).expect("open");
+    engine.compact().expect("compact");
+    let live = engine.stats().blob_bytes;
+    assert!((270_000..290_000).contains(&live), "{live}");
+    let lengths = blob_files().into_iter();
+    let lengths = lengths.map(|file| fs::metadata(file).expect("metadata").len());
+    assert_eq!(lengths.sum::<u64>(), live, "no garbage is left");
+    let read = engine.get(Space::State, &key(50)).expect("read");
+    assert_eq!(read.as_deref(), Some(&value(50, 3000)[..]));
+}
+
+#[test]
+fn a_corrupt_blob_file_is_found_in_the_background_and_named() {
+    let directory = tempfile::tempdir().expect("directory");
+    let open = || RocksEngine::open(directory.path(), Options::default()).expect("open");
+    let (engine, intact) = with_blob_file(directory.path());
+    put(&engine, Space::State, 100..200, 9000);
+    engine.flush().expect("flush");
+    drop(engine);
+    let mut files = files(directory.path(), "blob").into_iter();
+    let file = files.find(|file| *file != intact).expect("a second file");
+    let mut bytes = fs::read(&file).expect("read");
+    let at = find(&bytes, &value(150, 9000)[..100]).expect("it is incompressible");
+    bytes[at] ^= 1;
+    fs::write(&file, &bytes).expect("write");
+
+    let expected = format!("blob file {}: record checksum mismatch", file.display());
+    let engine = open();
+    let (_waits, ends) = std::sync::mpsc::channel::<()>();
+    let is_named = (0..6000).any(|_| {
+        let _ = ends.recv_timeout(Duration::from_millis(10));
+        engine.stats().corruption.as_ref() == Some(&expected)
+    });
+    assert!(is_named, "{:?}", engine.stats().corruption);
+    drop(engine);
+    let engine = open();
+    assert_eq!(engine.stats().corruption, Some(expected));
+    let read = engine.get(Space::State, &key(150));
+    assert!(read.is_err_and(|error| error.is_corruption()));
+}
+
+#[test]
+fn a_missing_blob_file_is_reported_and_prevents_a_start() {
+    let directory = tempfile::tempdir().expect("directory");
+    let open = || RocksEngine::open(directory.path(), Options::default());
+    let (engine, file) = with_blob_file(directory.path());
+    drop(engine);
+    let engine = open().expect("open");
+    let aside = directory.path().join("aside");
+    fs::rename(&file, &aside).expect("rename");
+    let expected = format!("blob file {}: the file is missing", file.display());
+    // The background verification may have opened the file already, and then the read succeeds.
+    if let Err(error) = engine.get(Space::State, &key(1)) {
+        assert!(error.is_corruption(), "{error}");
+        assert_eq!(engine.stats().corruption.as_ref(), Some(&expected));
+    }
+    drop(engine);
+    let error = open().map(drop).expect_err("a file is missing");
+    assert_eq!(error.to_string(), format!("storage is corrupt: {expected}"));
+    fs::rename(&aside, &file).expect("rename");
+    assert_eq!(open().expect("open").stats().corruption, None);
 }

@@ -1,9 +1,10 @@
-//! The record of a corrupt table.
+//! The record of a corrupt table or blob file.
 //!
 //! RocksDB reports a bad block only to the operation that reads it, and forgets it at once. The first finding is therefore
-//! kept in a file beside the database, so that a restart does not hide it. The record ends when its table is no longer
+//! kept in a file beside the database, so that a restart does not hide it. The record ends when its file is no longer
 //! part of the store.
 
+use super::blobs;
 use crate::error::Error;
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -54,7 +55,7 @@ impl CorruptionRecord {
         self.lock().as_ref().map(|finding| finding.text.clone())
     }
 
-    /// Records `error` if it is the first corruption, and returns it with the table named first.
+    /// Records `error` if it is the first corruption, and returns it with the file named first.
     pub(super) fn observe(&self, error: Error) -> Error {
         let Error::Corruption { context } = error else {
             return error;
@@ -75,15 +76,38 @@ impl CorruptionRecord {
         Error::Corruption { context }
     }
 
-    /// Retries a failed save, and removes the record of a table that no longer exists.
+    /// Whether there is a finding that names no file.
+    pub(super) fn lacks_file(&self) -> bool {
+        self.known().is_some_and(|text| file_name(&text).is_none())
+    }
+
+    /// Replaces the finding with one that names the file.
+    pub(super) fn attribute(&self, text: String) {
+        log(&text);
+        let mut finding = self.lock();
+        let is_saved = self.save(&text).is_ok();
+        *finding = Some(Finding { text, is_saved });
+    }
+
+    /// Removes the record of a missing blob file. The caller has verified that all blob files exist.
+    pub(super) fn forget_missing_file(&self) {
+        let is_missing = |finding: &mut Finding| finding.text.ends_with(blobs::MISSING);
+        if self.lock().take_if(is_missing).is_some() {
+            // A record that stays behind is removed at the next start.
+            let _ = fs::remove_file(self.path.join(RECORD));
+        }
+    }
+
+    /// Retries a failed save, and removes the record of a file that RocksDB has deleted.
     pub(super) fn maintain(&self) {
         let mut known = self.lock();
         let Some(finding) = known.as_mut() else {
             return;
         };
-        let table = table_name(&finding.text).map(|name| self.database.join(name));
-        if let Some(table) = table.filter(|table| matches!(table.try_exists(), Ok(false))) {
-            tracing::info!(table = %table.display(), "the corrupt table is no longer part of the store");
+        let name = file_name(&finding.text).filter(|_| !finding.text.ends_with(blobs::MISSING));
+        let file = name.map(|name| self.database.join(name));
+        if let Some(file) = file.filter(|file| matches!(file.try_exists(), Ok(false))) {
+            tracing::info!(file = %file.display(), "the corrupt file is no longer part of the store");
             // A record that stays behind is removed at the next start.
             let _ = fs::remove_file(self.path.join(RECORD));
             *known = None;
@@ -114,24 +138,32 @@ fn log(corruption: &str) {
     );
 }
 
-/// The name of the first table that `text` mentions.
-fn table_name(text: &str) -> Option<&str> {
-    text.match_indices(TABLE_SUFFIX).find_map(|(end, _)| {
+/// The name of the first table that `text` mentions, or else of the first blob file.
+fn file_name(text: &str) -> Option<&str> {
+    numbered_name(text, TABLE_SUFFIX).or_else(|| numbered_name(text, blobs::SUFFIX))
+}
+
+fn numbered_name<'a>(text: &'a str, suffix: &str) -> Option<&'a str> {
+    text.match_indices(suffix).find_map(|(end, _)| {
         let start = text[..end]
             .trim_end_matches(|c: char| c.is_ascii_digit())
             .len();
-        (start < end).then(|| &text[start..end + TABLE_SUFFIX.len()])
+        (start < end).then(|| &text[start..end + suffix.len()])
     })
 }
 
-/// Reduces RocksDB's message to the table and the cause. A message without a table stays whole.
+/// Reduces RocksDB's message to the file and the cause. A message without a file stays whole.
 fn describe(message: &str, database: &Path) -> String {
     let message = message.trim_start_matches("Corruption: ");
-    let Some(table) = table_name(message) else {
+    let Some(name) = file_name(message) else {
         return message.to_owned();
     };
     let cause = message.split_once(':').map_or(message, |(cause, _)| cause);
-    format!("table {}: {cause}", database.join(table).display())
+    let path = database.join(name);
+    match name.ends_with(TABLE_SUFFIX) {
+        true => format!("table {}: {cause}", path.display()),
+        false => blobs::describe(&path, cause),
+    }
 }
 
 #[cfg(test)]

@@ -13,20 +13,27 @@ const EVERY: Duration = Duration::from_secs(1);
 
 /// Handle to the thread. Dropping it joins the thread.
 pub(super) struct Keeper {
-    closing: Arc<(Mutex<bool>, Condvar)>,
+    signals: Arc<(Mutex<Signals>, Condvar)>,
     thread: Option<JoinHandle<()>>,
+}
+
+#[derive(Default)]
+struct Signals {
+    is_closing: bool,
+    is_woken: bool,
 }
 
 impl Keeper {
     pub(super) fn start(store: Arc<Store>) -> std::io::Result<Self> {
-        let closing = Arc::new((Mutex::new(false), Condvar::new()));
+        let signals = Arc::new((Mutex::default(), Condvar::new()));
         let thread = std::thread::Builder::new()
             .name("engine-keeper".to_owned())
             .spawn({
-                let closing = Arc::clone(&closing);
+                let signals = Arc::clone(&signals);
                 move || {
                     let (mut probe, mut verifier) = (WriteProbe::default(), Verifier::new());
-                    while !rest(&closing) {
+                    while !rest(&signals) {
+                        store.apply_blob_request();
                         store.refresh_space();
                         store.note_manifest();
                         probe.step(&store);
@@ -36,17 +43,26 @@ impl Keeper {
                 }
             })?;
         Ok(Self {
-            closing,
+            signals,
             thread: Some(thread),
         })
+    }
+
+    /// Starts the next round at once.
+    pub(super) fn wake(&self) {
+        self.signal(|signals| signals.is_woken = true);
+    }
+
+    fn signal(&self, set: impl FnOnce(&mut Signals)) {
+        let (signals, wake) = &*self.signals;
+        set(&mut signals.lock().unwrap_or_else(PoisonError::into_inner));
+        wake.notify_one();
     }
 }
 
 impl Drop for Keeper {
     fn drop(&mut self) {
-        let (closing, wake) = &*self.closing;
-        *closing.lock().unwrap_or_else(PoisonError::into_inner) = true;
-        wake.notify_one();
+        self.signal(|signals| signals.is_closing = true);
         let thread = self.thread.take();
         if thread.is_some_and(|thread| thread.join().is_err()) {
             tracing::error!("the housekeeping thread of the storage engine panicked");
@@ -55,8 +71,10 @@ impl Drop for Keeper {
 }
 
 /// Waits; whether the engine closes.
-fn rest((closing, wake): &(Mutex<bool>, Condvar)) -> bool {
-    let closing = closing.lock().unwrap_or_else(PoisonError::into_inner);
-    let waited = wake.wait_timeout_while(closing, EVERY, |closing| !*closing);
-    *waited.unwrap_or_else(PoisonError::into_inner).0
+fn rest((signals, wake): &(Mutex<Signals>, Condvar)) -> bool {
+    let signals = signals.lock().unwrap_or_else(PoisonError::into_inner);
+    let waited = wake.wait_timeout_while(signals, EVERY, |s| !s.is_closing && !s.is_woken);
+    let mut signals = waited.unwrap_or_else(PoisonError::into_inner).0;
+    signals.is_woken = false;
+    signals.is_closing
 }

@@ -44,9 +44,10 @@
 //! If the write-ahead log itself does, the engine is poisoned, see above; what was synced is
 //! found at the next open.
 //!
-//! **Corrupt tables** are found by reads, compactions and a background scan (`verify`). The first finding is stored
+//! **Corrupt tables and blob files** are found by reads, compactions and a background scan (`verify`). The first finding is stored
 //! (`corruption`) and reported in [`Stats::corruption`].
 
+mod blobs;
 mod corruption;
 mod format;
 mod keeper;
@@ -86,7 +87,7 @@ pub struct RocksEngine {
     /// Declared before `store`, so that the threads end before the database closes.
     syncer: Syncer,
     reclaim: Reclaim,
-    _keeper: Keeper,
+    keeper: Keeper,
     store: Arc<Store>,
 }
 
@@ -101,7 +102,7 @@ impl RocksEngine {
         Ok(Self {
             syncer,
             reclaim,
-            _keeper: keeper,
+            keeper,
             store,
         })
     }
@@ -138,6 +139,12 @@ impl Engine for RocksEngine {
         }
         self.store.refresh_space();
         Ok(())
+    }
+
+    fn enable_blob_files(&self) {
+        if self.store.request_blob_files() {
+            self.keeper.wake();
+        }
     }
 
     fn space(&self) -> SpaceState {
@@ -185,6 +192,10 @@ fn failure(error: rocksdb::Error) -> Error {
         ErrorKind::Corruption => Error::Corruption { context },
         ErrorKind::InvalidArgument | ErrorKind::NotSupported => Error::Format { context },
         ErrorKind::ShutdownInProgress => Error::Closed,
+        _ if context.contains(blobs::SUFFIX) && context.contains("No such file") => {
+            let context = format!("{}: {context}", blobs::MISSING);
+            Error::Corruption { context }
+        }
         _ if context.contains("No space left on device") || context.contains("Disk quota") => {
             Error::NoSpace { context }
         }

@@ -63,6 +63,9 @@ const CACHE_PART_BYTES: usize = 8 * MIB;
 /// RocksDB has no more parts than this by itself.
 const CACHE_PART_BITS_MAX: u32 = 6;
 
+/// The smallest record in a blob file. Records with an inline value, which is below 1 KiB, stay in the tables.
+const BLOB_BYTES_MIN: u64 = 1280;
+
 /// On a smaller one all sizes are cut.
 const SMALL_DISK_BYTES: u64 = 1 << 30;
 /// Smaller buffers than this serve nobody.
@@ -168,6 +171,10 @@ impl Options {
         table.set_whole_key_filtering(true);
         cf.set_block_based_table_factory(&table);
         cf.set_max_write_buffer_number(3);
+        // These settings take effect when blob files are enabled; see `blobs`.
+        cf.set_min_blob_size(BLOB_BYTES_MIN);
+        cf.set_blob_file_size(2 * self.table_bytes);
+        cf.set_blob_compression_type(DBCompressionType::Lz4);
         cf
     }
 

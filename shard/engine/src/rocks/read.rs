@@ -2,7 +2,7 @@
 
 use super::store::Store;
 use crate::error::Result;
-use crate::{Direction, Reader, Scan, Snapshot, Space};
+use crate::{Direction, Reader, Scan, Snapshot, Space, Visitor};
 use bytes::{Bytes, BytesMut};
 use rocksdb::{DB, DBPinnableSlice, DBRawIterator, ReadOptions};
 use std::ops::Range;
@@ -249,8 +249,9 @@ impl<'a> RocksScan<'a> {
     }
 }
 
-impl Scan for RocksScan<'_> {
-    fn next(&mut self) -> Result<Option<(Bytes, Bytes)>> {
+impl RocksScan<'_> {
+    /// Moves the iterator to the next pair to return.
+    fn advance(&mut self) {
         match (&self.position, self.direction) {
             (Position::Start, Direction::Forward) => self.iterator.seek_to_first(),
             (Position::Start, Direction::Reverse) => self.iterator.seek_to_last(),
@@ -263,15 +264,38 @@ impl Scan for RocksScan<'_> {
             (Position::Returned | Position::Sought, _) => {}
         }
         self.position = Position::Returned;
+    }
+
+    /// Distinguishes the end of the range from an error: both invalidate the iterator.
+    fn status(&self) -> Result<()> {
+        let status = self.iterator.status();
+        status.map_err(|error| self.store.failure(error))
+    }
+}
+
+impl Scan for RocksScan<'_> {
+    fn next(&mut self) -> Result<Option<(Bytes, Bytes)>> {
+        self.advance();
         let Some((key, value)) = self.iterator.item() else {
-            // Invalid is the end or an error; the status tells which.
-            let status = self.iterator.status();
-            status.map_err(|error| self.store.failure(error))?;
-            return Ok(None);
+            return self.status().map(|()| None);
         };
         let (key, value) = self.copies.take(key, value);
         self.read(&key, &value)?;
         Ok(Some((key, value)))
+    }
+
+    fn visit(&mut self, visitor: &mut Visitor<'_>) -> Result<()> {
+        self.advance();
+        while let Some((key, value)) = self.iterator.item() {
+            if visitor(key, value).is_break() {
+                return Ok(());
+            }
+            match self.direction {
+                Direction::Forward => self.iterator.next(),
+                Direction::Reverse => self.iterator.prev(),
+            }
+        }
+        self.status()
     }
 
     fn seek(&mut self, key: &[u8]) {

@@ -1,5 +1,6 @@
 //! The open database: writing, syncing, and what happens after a failure.
 
+use super::blobs::BlobSettings;
 use super::corruption::CorruptionRecord;
 use super::options::Options;
 use super::space::{SpaceGuard, file_system};
@@ -52,6 +53,7 @@ pub(super) struct Store {
     /// The free space that RocksDB waits for before it resumes: the size of the largest memtable.
     resume_bytes: u64,
     pub(super) corruption: CorruptionRecord,
+    pub(super) blobs: BlobSettings,
 }
 
 impl Store {
@@ -86,10 +88,13 @@ impl Store {
             blocked: AtomicBool::new(false),
             resume_bytes: 2 * options.write_buffer_bytes as u64,
             corruption: CorruptionRecord::open(path, &directory)?,
+            blobs: BlobSettings::default(),
             path: path.to_owned(),
             directory,
             manifest: Mutex::default(),
         };
+        store.check_blob_files()?;
+        store.corruption.forget_missing_file();
         if opening.is_new() {
             store.must_be_empty()?;
             format::seal(path)?;
@@ -260,6 +265,7 @@ impl Store {
 
     /// Write a space's memtables to tables, and wait until they are durable.
     pub(super) fn flush(&self, space: Space) -> Result<()> {
+        self.apply_blob_request();
         // What the write-ahead log has lost since must not be in a table.
         match self.poison.get() {
             Some(error) => Err(error.clone()),
@@ -322,7 +328,7 @@ impl Store {
         Ok(())
     }
 
-    /// Rewrite all of a space, its lowest level too.
+    /// Rewrites all tables of a space, including its lowest level, and its blob files if they hold garbage.
     pub(super) fn compact(&self, space: Space) -> Result<()> {
         self.flush(space)?;
         let family = self.family(space)?;
@@ -331,7 +337,20 @@ impl Store {
         options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
         let (all, end): (Option<&[u8]>, Option<&[u8]>) = (None, None);
         self.db.compact_range_cf_opt(family, all, end, &options);
+        // Only the first pass reveals the garbage, and the second pass relocates each record once.
+        if space == Space::State && self.blob_garbage_bytes() > 0 {
+            let _collection = self.collect_blobs(1.0, 1.0)?;
+            self.db.compact_range_cf_opt(family, all, end, &options);
+        }
         Ok(())
+    }
+
+    /// A numeric property of a space; zero if RocksDB does not report it.
+    pub(super) fn number(&self, space: Space, property: &CStr) -> u64 {
+        self.family(space)
+            .ok()
+            .and_then(|cf| self.db.property_int_value_cf(cf, property).ok().flatten())
+            .unwrap_or(0)
     }
 
     pub(super) fn refresh_space(&self) {
@@ -341,12 +360,7 @@ impl Store {
     pub(super) fn stats(&self, stats: &mut Stats) {
         let level0 = properties::num_files_at_level(0);
         for space in Space::ALL {
-            let number = |property: &CStr| {
-                self.family(space)
-                    .ok()
-                    .and_then(|cf| self.db.property_int_value_cf(cf, property).ok().flatten())
-                    .unwrap_or(0)
-            };
+            let number = |property: &CStr| self.number(space, property);
             stats.memtable_bytes += number(properties::CUR_SIZE_ALL_MEM_TABLES.as_c_str());
             stats.pending_compaction_bytes +=
                 number(properties::ESTIMATE_PENDING_COMPACTION_BYTES.as_c_str());
@@ -359,6 +373,10 @@ impl Store {
             stats.writes_stopped = number(properties::IS_WRITE_STOPPED.as_c_str()) > 0;
             stats.delayed_write_bytes = number(properties::ACTUAL_DELAYED_WRITE_RATE.as_c_str());
         }
+        stats.blob_bytes = self
+            .blob_file_bytes()
+            .saturating_sub(self.blob_garbage_bytes());
+        stats.disk_bytes += self.blob_disk_bytes();
         stats.block_cache_bytes = self.cache.get_usage() as u64;
         stats.wal_bytes = format::wal_bytes(&self.directory);
         stats.free_bytes = self.space.free_bytes();

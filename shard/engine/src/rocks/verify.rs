@@ -1,9 +1,13 @@
-//! Background verification of tables.
+//! Background verification of tables and blob files.
 //!
 //! RocksDB verifies a block's checksum when it reads the block, so corruption in cold data stays hidden until the data is
 //! needed, possibly after the other replicas are lost. The verifier reads every key of both spaces at a limited rate. Each
 //! step uses a new iterator, so a pass pins no files, and it bypasses the block cache.
+//!
+//! RocksDB's error for a corrupt blob file does not name the file. After such a finding the verifier checks one blob file in
+//! each step, until it can name one.
 
+use super::blobs;
 use super::store::Store;
 use crate::Space;
 use crate::error::Result;
@@ -22,6 +26,8 @@ pub(super) enum Verifier {
     Reading(Space, Vec<u8>),
     /// The next pass starts after this many steps.
     Paused(u32),
+    /// The next step checks the first blob file with at least this number.
+    Locating(u64),
 }
 
 impl Verifier {
@@ -32,12 +38,18 @@ impl Verifier {
 
     /// Verifies the next part of the store. The store itself records corruption.
     pub(super) fn step(self, store: &Store) -> Self {
-        // The store keeps one finding. A new pass starts when that table is gone.
+        if store.corruption.lacks_file() {
+            return Verifier::Locating(match self {
+                Verifier::Locating(from) => locate(store, from),
+                Verifier::Reading(..) | Verifier::Paused(_) => locate(store, 0),
+            });
+        }
+        // The store keeps one finding. A new pass starts when that file is gone.
         if store.corruption.known().is_some() {
             return Verifier::new();
         }
         match self {
-            Verifier::Paused(0) => Verifier::new(),
+            Verifier::Paused(0) | Verifier::Locating(_) => Verifier::new(),
             Verifier::Paused(steps) => Verifier::Paused(steps - 1),
             Verifier::Reading(space, from) => match (read(store, space, &from), space) {
                 (Ok(Some(next)), _) => Verifier::Reading(space, next),
@@ -51,6 +63,24 @@ impl Verifier {
             },
         }
     }
+}
+
+/// Checks the first blob file whose number is at least `from`. Returns the number for the next step.
+fn locate(store: &Store, from: u64) -> u64 {
+    const DONE: u64 = u64::MAX;
+    if from == DONE {
+        return DONE;
+    }
+    let files = store.blob_files().unwrap_or_default();
+    let Some(file) = files.iter().find(|file| file.number >= from) else {
+        return DONE;
+    };
+    let database = store.db().path();
+    if let Ok(Some(cause)) = file.defect(database) {
+        let finding = blobs::describe(&file.path(database), cause);
+        store.corruption.attribute(finding);
+    }
+    file.number + 1
 }
 
 /// Reads one step's bytes, starting at `from`. Returns the next key, or `None` at the end of the space.

@@ -3,6 +3,7 @@
 use crate::bench::{Bench, pairs, sync};
 use bytes::Bytes;
 use caucus_engine::{Direction, Engine, Reader, Scan, Space, SpaceState, WriteBatch};
+use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, mpsc};
 
 use Direction::{Forward, Reverse};
@@ -362,4 +363,38 @@ pub(crate) fn keys_and_values_may_be_any_bytes(bench: Bench) {
     sorted.reverse();
     let found = pairs(engine, State, b"", b"", Reverse);
     assert!(found.iter().map(|(key, _)| key).eq(&sorted));
+}
+
+/// The keys that a visit passes on, up to `last`.
+fn visit(scan: &mut (dyn Scan + Send + '_), last: &str) -> String {
+    let mut seen = String::new();
+    let mut visitor = |key: &[u8], value: &[u8]| {
+        assert_eq!(key, value);
+        seen.push_str(&String::from_utf8_lossy(key));
+        match key == last.as_bytes() {
+            true => ControlFlow::Break(()),
+            false => ControlFlow::Continue(()),
+        }
+    };
+    scan.visit(&mut visitor).expect("visit");
+    seen
+}
+
+pub(crate) fn a_visit_continues_a_scan(bench: Bench) {
+    let engine = bench.engine();
+    letters(engine);
+    let snapshot = engine.snapshot();
+    let readers: [&dyn Reader; 2] = [engine, &*snapshot];
+    for reader in readers {
+        let mut scan = reader.scan(State, b"a", b"e", Forward).expect("scan");
+        assert_eq!(visit(&mut *scan, "b"), "ab");
+        assert_eq!(next(&mut *scan).as_deref(), Some(&b"c"[..]));
+        assert_eq!(visit(&mut *scan, ""), "d");
+        assert_eq!(visit(&mut *scan, ""), "");
+        scan.seek(b"b");
+        assert_eq!(visit(&mut *scan, ""), "bcd");
+        let mut scan = reader.scan(State, b"b", b"e", Reverse).expect("scan");
+        assert_eq!(visit(&mut *scan, "d"), "d");
+        assert_eq!(visit(&mut *scan, ""), "cb");
+    }
 }

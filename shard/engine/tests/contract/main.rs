@@ -27,6 +27,7 @@ contract!(
     multi_get_keeps_the_order,
     scans_go_both_ways,
     scans_seek_within_bounds,
+    a_visit_continues_a_scan,
     scans_and_snapshots_see_no_later_write,
     a_snapshot_outlives_the_engine_handle,
     syncs_call_back_in_order,

@@ -87,6 +87,9 @@ impl Template {
     fn new(seed: u64) -> Template {
         let directory = in_memory();
         let engine = RocksEngine::open(directory.path(), options()).expect("open");
+        if seed == 1 {
+            engine.enable_blob_files();
+        }
         let mut model = Model::new(seed);
         for number in 0..BATCHES {
             engine.write(model::batch(seed, number, 0)).expect("write");
@@ -247,7 +250,7 @@ fn kind(file: &Path) -> String {
         .to_string_lossy()
         .into_owned();
     match name.split_once(['-', '.']) {
-        Some((_, ending @ ("log" | "sst"))) => ending.to_owned(),
+        Some((_, ending @ ("log" | "sst" | "blob"))) => ending.to_owned(),
         Some((begin, _)) => begin.to_owned(),
         None => name,
     }
@@ -290,7 +293,8 @@ fn no_damage_goes_unseen() {
     assert!(verdicts("log", Verdict::Shorter) > 0, "{seen:?}");
     assert!(verdicts("log", Verdict::RefusedToOpen) > 0, "{seen:?}");
     assert!(verdicts("sst", Verdict::RefusedToRead) > 0, "{seen:?}");
-    for kind in ["MANIFEST", "CURRENT", "FORMAT"] {
+    assert!(verdicts("blob", Verdict::RefusedToRead) > 0, "{seen:?}");
+    for kind in ["blob", "MANIFEST", "CURRENT", "FORMAT"] {
         assert!(verdicts(kind, Verdict::RefusedToOpen) > 0, "{seen:?}");
     }
     assert!(

@@ -107,6 +107,15 @@ fn rocksdb_is_found_out_if_it_leaves_out_the_sync_of_tables() {
     assert_eq!(found, 3, "{said}");
 }
 
+/// Planted: blob files are never synced. Only the first and the third seed write any.
+#[test]
+fn rocksdb_is_found_out_if_it_leaves_out_the_sync_of_blob_files() {
+    let (found, said) = found_out(3, |seed, seen| {
+        live(&mut Rocks::new(Some(".blob")), seed, ROCKS_DEATHS, seen)
+    });
+    assert_eq!(found, 2, "{said}");
+}
+
 /// A manifest with zeros in its last record can't be told from a damaged one: then it doesn't open. A write-ahead
 /// log is used up to the zeros.
 #[test]

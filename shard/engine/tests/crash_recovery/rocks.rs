@@ -168,6 +168,10 @@ fn a_process_that_dies() {
     let told = Arc::new(told.expect("its parent made it"));
     let directory = std::env::var(DIR).expect("its parent says so");
     let engine = RocksEngine::open(directory, options()).expect("open");
+    // Every second seed stores the larger values in blob files.
+    if number(SEED) % 2 == 1 {
+        engine.enable_blob_files();
+    }
     let begun = number(COUNT);
     let found = model::contents(&engine).expect("read");
     assert_eq!(
