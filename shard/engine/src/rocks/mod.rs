@@ -44,6 +44,8 @@
 //! If the write-ahead log itself does, the engine is poisoned, see above; what was synced is
 //! found at the next open.
 //!
+//! **Deleted data** leaves the disk through compactions that `reclaim` forces. Large records may lie in blob files (`blobs`).
+//!
 //! **Corrupt tables and blob files** are found by reads, compactions and a background scan (`verify`). The first finding is stored
 //! (`corruption`) and reported in [`Stats::corruption`].
 
@@ -110,11 +112,7 @@ impl RocksEngine {
 
 impl Engine for RocksEngine {
     fn write(&self, batch: WriteBatch) -> Result<()> {
-        self.store.write(&batch)?;
-        if self.store.is_low() {
-            self.reclaim.deleted(&batch);
-        }
-        Ok(())
+        self.reclaim.write(&batch)
     }
 
     fn sync(&self, done: SyncDone) {

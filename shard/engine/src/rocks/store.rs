@@ -44,6 +44,8 @@ pub(super) struct Store {
     space: SpaceGuard,
     /// Compactions may be forced, see `reclaim`.
     is_small: bool,
+    /// The target size of a table.
+    table_bytes: u64,
     /// The bytes that flushes may have to write before writes are held back.
     memtables_bytes: u64,
     /// Failed flushes and compactions that writes have gone on after.
@@ -83,6 +85,7 @@ impl Store {
             poison: OnceLock::new(),
             space: SpaceGuard::new(path, options.reserve_bytes)?,
             is_small: options.compaction_bytes_max.is_some(),
+            table_bytes: options.table_bytes,
             memtables_bytes: MEMTABLES_MAX * options.write_buffer_bytes as u64,
             errors_past: AtomicU64::new(0),
             blocked: AtomicBool::new(false),
@@ -106,11 +109,15 @@ impl Store {
         &self.db
     }
 
-    pub(super) fn family(&self, space: Space) -> Result<&ColumnFamily> {
-        let name = match space {
+    pub(super) fn family_name(space: Space) -> &'static str {
+        match space {
             Space::Log => LOG,
             Space::State => STATE,
-        };
+        }
+    }
+
+    pub(super) fn family(&self, space: Space) -> Result<&ColumnFamily> {
+        let name = Self::family_name(space);
         // Open creates both and nothing drops them, so this never fails.
         self.db.cf_handle(name).ok_or(Error::Closed)
     }
@@ -310,6 +317,21 @@ impl Store {
 
     pub(super) fn is_low(&self) -> bool {
         self.space.is_low()
+    }
+
+    /// The smallest amount of dead data that justifies forced work: 8 MiB by default, and less on a small disk.
+    pub(super) fn reclaim_bytes_min(&self) -> u64 {
+        self.table_bytes / 2
+    }
+
+    /// The disk space that forced work may use: half of the space above the reserve, or of the rest of the reserve.
+    pub(super) fn room_bytes(&self) -> u64 {
+        let reserve = if self.is_low() {
+            0
+        } else {
+            self.space.reserve_bytes()
+        };
+        self.space.free_bytes().saturating_sub(reserve) / 2
     }
 
     /// Make free space of what was deleted between two keys, as far as it goes.

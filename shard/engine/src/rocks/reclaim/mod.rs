@@ -1,0 +1,194 @@
+//! The thread that turns deletes into free disk space and removes tombstones.
+//!
+//! ```text
+//!   write ──▶ deletions ──▶ policy: the job that is due ──▶ steps: one bounded compaction ──▶ pause
+//! ```
+//!
+//! A delete is a record of its own, a tombstone, until a flush and compactions bring it to the record that it deletes.
+//! RocksDB starts these only in response to writes. Without this thread a quiet store would keep its deleted data, and its
+//! scans would keep skipping the tombstones.
+//!
+//! While the disk is nearly full, every delete is flushed at once, and on a small disk its span is also compacted. On a large
+//! disk that compaction could need more than the reserve, so the flushes must trigger RocksDB's own.
+
+mod blob_policy;
+mod deletions;
+mod policy;
+#[cfg(test)]
+mod policy_tests;
+mod steps;
+#[cfg(test)]
+mod tests;
+
+use super::store::Store;
+use crate::error::Result;
+use crate::{Op, Space, WriteBatch};
+use deletions::{Deletions, Span};
+use policy::Policy;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+/// The interval at which the policy is consulted.
+const TICK: Duration = Duration::from_millis(250);
+/// The pause after each round on a nearly full disk is at least this ...
+const PAUSE_MIN: Duration = Duration::from_millis(200);
+/// ... and this multiple of the round's duration.
+const PAUSE_FACTOR: u32 = 5;
+
+/// Handle to the thread. Dropping it joins the thread.
+pub(super) struct Reclaim {
+    shared: Arc<Shared>,
+    thread: Option<JoinHandle<()>>,
+}
+
+struct Shared {
+    store: Arc<Store>,
+    queue: Mutex<Queue>,
+    wake: Condvar,
+    /// The bytes written to the write-ahead log since the last tick.
+    logged_bytes: AtomicU64,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// The deletes since the last tick.
+    deletions: Deletions,
+    /// The spans deleted on a nearly full disk since the last tick, by space.
+    urgent: [Option<Span>; Space::ALL.len()],
+    is_working: bool,
+    is_closing: bool,
+}
+
+impl Reclaim {
+    pub(super) fn start(store: Arc<Store>) -> std::io::Result<Self> {
+        let shared = Arc::new(Shared {
+            store,
+            queue: Mutex::default(),
+            wake: Condvar::new(),
+            logged_bytes: AtomicU64::new(0),
+        });
+        let thread = std::thread::Builder::new()
+            .name("engine-reclaim".to_owned())
+            .spawn({
+                let shared = Arc::clone(&shared);
+                move || shared.run()
+            })?;
+        Ok(Self {
+            shared,
+            thread: Some(thread),
+        })
+    }
+
+    /// Writes a batch to the store and records what it deletes.
+    pub(super) fn write(&self, batch: &WriteBatch) -> Result<()> {
+        let Shared { store, .. } = &*self.shared;
+        // Every start deletes the ranges of unused storage ids, and those are almost always empty.
+        let ranges = deletions::ranges(batch);
+        let ranges =
+            ranges.filter(|(space, span)| *space == Space::Log || steps::has_keys(store, span));
+        let ranges: Vec<_> = ranges.collect();
+        store.write(batch)?;
+        if batch.is_logged() {
+            let bytes = batch.size_bytes() as u64;
+            self.shared.logged_bytes.fetch_add(bytes, Relaxed);
+        }
+        if !ranges.is_empty() || Deletions::concerns(batch) {
+            self.shared.lock().deletions.add(batch, ranges);
+        }
+        if store.is_low() {
+            self.reclaim_urgently(batch);
+        }
+        Ok(())
+    }
+
+    fn reclaim_urgently(&self, batch: &WriteBatch) {
+        for op in batch.ops() {
+            let (space, first, last) = match op {
+                Op::Put { .. } => continue,
+                Op::Delete { space, key } => (space, key, key),
+                Op::DeleteRange { space, start, end } => (space, start, end),
+            };
+            let urgent = &mut self.shared.lock().urgent[*space as usize];
+            let span = urgent.get_or_insert_with(|| Span::new(first, last));
+            span.cover(first, last);
+        }
+    }
+}
+
+impl Drop for Reclaim {
+    fn drop(&mut self) {
+        let mut queue = self.shared.lock();
+        queue.is_closing = true;
+        let is_working = queue.is_working;
+        drop(queue);
+        self.shared.wake.notify_one();
+        if is_working {
+            // This is also the first step of closing the database: it flushes unlogged writes and aborts compactions.
+            self.shared.store.db().cancel_all_background_work(false);
+        }
+        let thread = self.thread.take();
+        if thread.is_some_and(|thread| thread.join().is_err()) {
+            tracing::error!("the reclaiming thread of the storage engine panicked");
+        }
+    }
+}
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        // No code that can panic runs under this lock.
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn run(&self) {
+        // Real time on purpose: it measures work on a real device.
+        #[allow(clippy::disallowed_methods)]
+        let started = Instant::now();
+        let store = &*self.store;
+        let mut policy = Policy::new(store.reclaim_bytes_min());
+        let mut pause = TICK;
+        while !self.wait(pause) {
+            let mut queue = self.lock();
+            let deletions = std::mem::take(&mut queue.deletions);
+            let urgent = std::mem::take(&mut queue.urgent);
+            drop(queue);
+            let now = started.elapsed();
+            policy.observe(now, deletions, self.logged_bytes.swap(0, Relaxed));
+            pause = TICK;
+            if urgent.iter().any(Option::is_some) {
+                self.work(|| steps::reclaim_urgently(store, urgent));
+                pause = PAUSE_MIN.max(PAUSE_FACTOR * (started.elapsed() - now));
+            }
+            let now = started.elapsed();
+            if steps::is_healthy(store)
+                && let Some(job) = policy.next(now, store)
+                && let Some(outcome) = self.work(|| steps::run(store, job, &|t| self.wait(t)))
+            {
+                policy.finish(now..started.elapsed(), outcome);
+            }
+        }
+    }
+
+    /// Runs work that closing must abort, unless the engine is already closing.
+    fn work<T>(&self, work: impl FnOnce() -> T) -> Option<T> {
+        let mut queue = self.lock();
+        if queue.is_closing {
+            return None;
+        }
+        queue.is_working = true;
+        drop(queue);
+        let result = work();
+        self.store.refresh_space();
+        self.lock().is_working = false;
+        Some(result)
+    }
+
+    /// Waits for `pause`. Returns whether the engine is closing.
+    fn wait(&self, pause: Duration) -> bool {
+        let waited = self
+            .wake
+            .wait_timeout_while(self.lock(), pause, |queue| !queue.is_closing);
+        waited.unwrap_or_else(PoisonError::into_inner).0.is_closing
+    }
+}

@@ -1,0 +1,270 @@
+//! The steps of forced work on RocksDB. Each step rewrites a bounded amount of data.
+
+use super::blob_policy::{self, BlobLimits, BlobStep};
+use super::deletions::Span;
+use super::policy::{Job, Outcome, Sizes};
+use crate::Space;
+use crate::error::Result;
+use crate::keys::{self, state_kind};
+use crate::rocks::store::Store;
+use crate::rocks::{failure, format};
+use bytes::Bytes;
+use rocksdb::{
+    BottommostLevelCompaction, CompactOptions, DBRawIterator, ErrorKind, LiveFile, ReadOptions,
+    properties,
+};
+use std::time::Duration;
+
+/// The bytes that a step rewrites, as a multiple of the smallest amount that is reclaimed: 128 MiB by default.
+const STEP_FACTOR: u64 = 16;
+/// RocksDB's default number of levels is seven.
+const LAST_LEVEL: i32 = 6;
+/// The survey compacts a run of this many deleted entries between two live keys.
+const RUN_ENTRIES_MIN: u64 = 2000;
+/// The bytes that a step of the survey reads.
+const SURVEY_STEP_BYTES: usize = 32 << 20;
+/// A step of blob garbage collection is polled at this interval, and at most so many times.
+const POLL_EVERY: Duration = Duration::from_millis(50);
+const POLLS_MAX: u32 = 1200;
+
+/// Waits for a duration, and returns whether the engine is closing.
+type Wait<'a> = dyn Fn(Duration) -> bool + 'a;
+
+impl Sizes for Store {
+    fn table_bytes(&self, space: Space) -> u64 {
+        self.number(space, properties::LIVE_SST_FILES_SIZE.as_c_str())
+    }
+
+    fn span_bytes(&self, space: Space, span: &Span) -> u64 {
+        let range = span.first.clone()..span.last.clone();
+        self.sizes(space, &[range]).iter().sum()
+    }
+
+    fn blob_bytes(&self) -> u64 {
+        self.blob_file_bytes()
+    }
+
+    fn wal_bytes(&self) -> u64 {
+        format::wal_bytes(self.db().path())
+    }
+
+    fn blob_step(&self) -> Option<BlobStep> {
+        let limits = BlobLimits {
+            garbage_bytes_min: self.reclaim_bytes_min(),
+            step_bytes: 2 * STEP_FACTOR * self.reclaim_bytes_min(),
+            room_bytes: self.room_bytes(),
+            is_low: self.is_low(),
+        };
+        if self.blob_garbage_bytes() < limits.garbage_bytes_min {
+            return None;
+        }
+        blob_policy::plan(&self.blob_files().ok()?, limits)
+    }
+}
+
+/// Whether forced work is safe. A compaction that reaches a corrupt block makes RocksDB reject all writes.
+pub(super) fn is_healthy(store: &Store) -> bool {
+    !store.is_poisoned() && !store.is_blocked() && store.corruption.known().is_none()
+}
+
+/// Whether a range of the state may hold a key.
+pub(super) fn has_keys(store: &Store, span: &Span) -> bool {
+    let Ok(mut iterator) = iterator(store, &span.last, RUN_ENTRIES_MIN) else {
+        return true;
+    };
+    iterator.seek(&span.first);
+    iterator.valid() || iterator.status().is_err()
+}
+
+/// An uncached iterator over the state. It fails when it skips more than `skipped_max` entries at once; zero is no limit.
+fn iterator<'a>(store: &'a Store, end: &[u8], skipped_max: u64) -> Result<DBRawIterator<'a>> {
+    let mut options = ReadOptions::default();
+    options.fill_cache(false);
+    options.set_max_skippable_internal_keys(skipped_max);
+    options.set_iterate_upper_bound(end);
+    Ok(store
+        .db()
+        .raw_iterator_cf_opt(store.family(Space::State)?, options))
+}
+
+/// Frees the space of deletes on a nearly full disk.
+pub(super) fn reclaim_urgently(store: &Store, spans: [Option<Span>; Space::ALL.len()]) {
+    for (space, span) in Space::ALL.into_iter().zip(spans) {
+        if let Some(span) = span
+            && let Err(error) = store.reclaim(space, &span.first, &span.last)
+        {
+            tracing::warn!(%error, "deleted space cannot be reclaimed");
+        }
+    }
+}
+
+/// Runs the next step of a job.
+pub(super) fn run(store: &Store, job: Job, wait: &Wait<'_>) -> Outcome {
+    let outcome = match &job {
+        Job::Compact(space, spans) => compact_step(store, *space, spans),
+        Job::Flush => flush(store),
+        Job::CollectBlobs(step) => collect_blobs(store, *step, wait),
+        Job::Survey(from) => survey(store, from),
+    };
+    outcome.unwrap_or_else(|error| {
+        if !wait(Duration::ZERO) {
+            tracing::warn!(%error, "cannot reclaim deleted space; retrying");
+        }
+        Outcome::Retry(Some(job).filter(|job| !matches!(job, Job::CollectBlobs(_))))
+    })
+}
+
+/// Whether the disk has room for a flush and for `bytes` of new tables.
+fn has_room(store: &Store, bytes: u64) -> bool {
+    let memtables = |space| store.number(space, properties::CUR_SIZE_ALL_MEM_TABLES.as_c_str());
+    let needed = bytes + Space::ALL.into_iter().map(memtables).sum::<u64>();
+    !store.is_low() && needed <= store.room_bytes()
+}
+
+fn flush(store: &Store) -> Result<Outcome> {
+    if !has_room(store, 0) {
+        return Ok(Outcome::Retry(Some(Job::Flush)));
+    }
+    for space in Space::ALL {
+        store.flush(space)?;
+    }
+    Ok(Outcome::Done)
+}
+
+/// The tables that overlap a span, sorted by their last key.
+fn tables(store: &Store, space: Space, span: &Span) -> Result<Vec<LiveFile>> {
+    let mut tables = store.db().live_files().map_err(failure)?;
+    tables.retain(|table| {
+        table.column_family_name == Store::family_name(space)
+            && table.start_key.as_deref().unwrap_or_default() <= &span.last[..]
+            && table.end_key.as_deref().unwrap_or_default() >= &span.first[..]
+    });
+    tables.sort_by(|a, b| a.end_key.cmp(&b.end_key));
+    Ok(tables)
+}
+
+/// Compacts the start of the first span.
+fn compact_step(store: &Store, space: Space, spans: &[Span]) -> Result<Outcome> {
+    let Some((span, others)) = spans.split_first() else {
+        return Ok(Outcome::Done);
+    };
+    let (mut step, mut rest, mut bytes) = (span.clone(), others.to_vec(), 0);
+    for table in tables(store, space, span)? {
+        bytes += table.size as u64;
+        if bytes >= STEP_FACTOR * store.reclaim_bytes_min()
+            && let Some(last) = table.end_key.filter(|last| last[..] < span.last[..])
+        {
+            rest.insert(0, Span::new(&successor(&last).into(), &span.last));
+            step.last = last.into();
+            break;
+        }
+    }
+    Ok(match compact(store, space, &step)? {
+        false => Outcome::Retry(Some(Job::Compact(space, spans.to_vec()))),
+        true if rest.is_empty() => Outcome::Done,
+        true => Outcome::Continue(Job::Compact(space, rest)),
+    })
+}
+
+fn successor(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
+/// Moves a span down to the last level, starting with a flush if a memtable overlaps it. Returns whether there was room.
+///
+/// RocksDB keeps what an open snapshot can read, and compacts such tables of the last level itself after the snapshot.
+fn compact(store: &Store, space: Space, span: &Span) -> Result<bool> {
+    let inputs = tables(store, space, span)?;
+    if !has_room(store, inputs.iter().map(|table| table.size as u64).sum()) {
+        return Ok(false);
+    }
+    let family = store.family(space)?;
+    let mut options = CompactOptions::default();
+    options.set_exclusive_manual_compaction(false);
+    let (first, last) = (Some(&span.first), Some(&span.last));
+    store
+        .db()
+        .compact_range_cf_opt(family, first, last, &options);
+    // A table that overlaps nothing below it moves down unchanged, with its tombstones.
+    let has_tombstones = |table: &LiveFile| table.level == LAST_LEVEL && table.num_deletions > 0;
+    if tables(store, space, span)?.iter().any(has_tombstones) {
+        options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        store
+            .db()
+            .compact_range_cf_opt(family, first, last, &options);
+    }
+    Ok(true)
+}
+
+/// Lets RocksDB rewrite the tables that refer to the files of a step, and waits until those files are gone.
+fn collect_blobs(store: &Store, step: BlobStep, wait: &Wait<'_>) -> Result<Outcome> {
+    // The margin covers rounding and newly flushed files. RocksDB stops by itself at files with less garbage.
+    let _collection = store.collect_blobs(step.share, 0.8 * step.garbage_ratio)?;
+    let activity = [
+        properties::COMPACTION_PENDING,
+        properties::NUM_RUNNING_COMPACTIONS,
+    ];
+    for _ in 0..POLLS_MAX {
+        let is_closing = wait(POLL_EVERY);
+        let is_idle = activity
+            .iter()
+            .all(|name| store.number(Space::State, name.as_c_str()) == 0);
+        let files = store.blob_files()?;
+        if files.first().is_none_or(|oldest| oldest.number > step.last) {
+            return Ok(Outcome::Done);
+        }
+        if is_closing || is_idle || !is_healthy(store) {
+            break;
+        }
+    }
+    Ok(Outcome::Retry(None))
+}
+
+/// Reads the current keys of one storage id, up to the first long run of tombstones, and compacts that run.
+fn survey(store: &Store, from: &[u8]) -> Result<Outcome> {
+    let storage = from.first_chunk().map_or(1, |id| u32::from_be_bytes(*id));
+    let current = keys::kind_range(storage, state_kind::CURRENT);
+    let mut position = from.max(&current.start).to_vec();
+    let mut keys = iterator(store, &current.end, RUN_ENTRIES_MIN)?;
+    keys.seek(&position);
+    let mut bytes = 0;
+    while let Some((key, value)) = keys.item() {
+        key.clone_into(&mut position);
+        bytes += key.len() + value.len();
+        if bytes >= SURVEY_STEP_BYTES {
+            return Ok(Outcome::Continue(Job::Survey(successor(key))));
+        }
+        keys.next();
+    }
+    let status = keys.status();
+    drop(keys);
+    let next = match status {
+        Ok(()) => next_storage(store, storage)?,
+        Err(error) if error.kind() == ErrorKind::Incomplete => {
+            let end = first_key(store, &successor(&position), &current.end)?;
+            let run = Span::new(&position.into(), &end.unwrap_or(current.end));
+            if !compact(store, Space::State, &run)? {
+                return Ok(Outcome::Retry(Some(Job::Survey(run.first.into()))));
+            }
+            Some(run.last)
+        }
+        Err(error) => return Err(store.failure(error)),
+    };
+    Ok(next.map_or(Outcome::Done, |next| {
+        Outcome::Continue(Job::Survey(next.into()))
+    }))
+}
+
+/// The start of the next storage id that holds a key.
+fn next_storage(store: &Store, storage: keys::StorageId) -> Result<Option<Bytes>> {
+    let end = keys::prefix_range(keys::STORAGE_ID_MAX).end;
+    let key = first_key(store, &keys::prefix_range(storage).end, &end)?;
+    Ok(key.filter(|key| key.len() >= 4).map(|key| key.slice(..4)))
+}
+
+fn first_key(store: &Store, from: &[u8], end: &[u8]) -> Result<Option<Bytes>> {
+    let mut keys = iterator(store, end, 0)?;
+    keys.seek(from);
+    keys.status().map_err(|error| store.failure(error))?;
+    Ok(keys.key().map(Bytes::copy_from_slice))
+}
