@@ -259,7 +259,8 @@ impl Group {
     }
 
     /// Cuts the log if it is longer than `log_bytes_max`, leaving about `log_bytes_kept`; more while another replica
-    /// gets the state and will need what follows, up to [`NEEDED_FACTOR`] times the limit and while there is space.
+    /// gets the state and will need what follows, up to [`NEEDED_FACTOR`] times the limit or the size of that
+    /// state, and while there is space.
     pub(crate) async fn trim_log(&self, log_bytes_max: u64, log_bytes_kept: u64) {
         let (bytes, cut) = self.log.purgeable(log_bytes_kept);
         let Some(cut) = cut.filter(|_| bytes > log_bytes_max && !self.log.stop.has_stopped())
@@ -267,7 +268,8 @@ impl Group {
             return;
         };
         let is_low = self.view.engine().space() != SpaceState::Ok;
-        let cut = match is_low || bytes > NEEDED_FACTOR * log_bytes_max {
+        let needed_bytes_max = (NEEDED_FACTOR * log_bytes_max).max(self.log.needed.sent_bytes());
+        let cut = match is_low || bytes > needed_bytes_max {
             true => cut,
             false => cut.min(self.log.needed.before()),
         };

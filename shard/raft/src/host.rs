@@ -21,7 +21,8 @@ use crate::campaign::PATIENCE;
 use crate::doubt::Doubts;
 use crate::log::{Log, LogHandle, LogPlace, MILESTONE_BYTES_MAX, Mark, Marks, OpenError, Writer};
 use crate::net::{
-    Acked, DialerFactory, Directory, Inbox, LeaderChecks, ReplicaReceiver, nothing_committed,
+    Acked, DialerFactory, Directory, Inbox, LeaderChecks, RateLimit, ReplicaReceiver,
+    nothing_committed,
 };
 use crate::space::SpaceReports;
 use crate::state::{Adapter, Damage, Places, StateMachine, StateView, applied, write_now};
@@ -57,6 +58,7 @@ pub struct Host {
     doubts: Arc<Doubts>,
     writer: Writer,
     leader_checks: Arc<LeaderChecks>,
+    snapshot_rate: Arc<RateLimit>,
     inbox: Arc<Inbox>,
     groups: Mutex<BTreeMap<(u32, u64), Group>>,
     recovery: Recovery,
@@ -84,6 +86,7 @@ impl Host {
             engine: parts.engine,
             peers: parts.peers,
             directory: parts.directory,
+            snapshot_rate: Arc::new(RateLimit::new(parts.options.snapshot_bytes_per_second)),
             options: parts.options,
             places,
             marks: Arc::new(marks),
@@ -183,6 +186,7 @@ impl Host {
             peers: self.peers.clone(),
             directory: self.directory.clone(),
             snapshot_chunk_bytes: self.options.snapshot_chunk_bytes,
+            snapshot_rate: self.snapshot_rate.clone(),
             appended: log.appended.clone(),
             needed: log.needed.clone(),
             acked: acked.clone(),

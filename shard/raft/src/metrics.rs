@@ -35,6 +35,8 @@ caucus_metrics::table! {
     TRANSFER_SECONDS = describe_histogram "caucus_raft_transfer_seconds" in Seconds by "result";
     /// Snapshots by direction and result
     SNAPSHOTS = describe_counter "caucus_raft_snapshots_total" in Count by "direction" "result";
+    /// Bytes of keys and values transferred in snapshots, by direction
+    SNAPSHOT_BYTES = describe_counter "caucus_raft_snapshot_bytes_total" in Bytes by "direction";
     /// Time to send the state of a group to a replica that lacks too much of the log, by result
     SNAPSHOT_SECONDS = describe_histogram "caucus_raft_snapshot_send_seconds" in Seconds by "result";
     /// Entries committed and not yet applied, largest of all replicas here
@@ -146,4 +148,8 @@ pub(crate) fn snapshot_sent(took: Duration, is_done: bool) {
 
 pub(crate) fn snapshot(direction: &'static str, result: &'static str) {
     metrics::counter!(SNAPSHOTS, "direction" => direction, "result" => result).increment(1);
+}
+
+pub(crate) fn snapshot_bytes(direction: &'static str) -> Counter {
+    metrics::counter!(SNAPSHOT_BYTES, "direction" => direction)
 }

@@ -21,6 +21,8 @@ pub struct Options {
     pub log_bytes_kept: u64,
     /// Bytes of keys and values in one chunk of a snapshot.
     pub snapshot_chunk_bytes: usize,
+    /// The rate limit for all snapshots that the node sends; zero is no limit.
+    pub snapshot_bytes_per_second: u64,
 }
 
 impl Options {
@@ -46,6 +48,7 @@ impl Default for Options {
             log_bytes_max: 64 << 20,
             log_bytes_kept: 32 << 20,
             snapshot_chunk_bytes: 256 << 10,
+            snapshot_bytes_per_second: 128 << 20,
         }
     }
 }

@@ -18,7 +18,7 @@ mod tail;
 mod writer;
 
 pub(crate) use mark::{Mark, Marks};
-pub(crate) use needed::Needed;
+pub(crate) use needed::{Needed, Sending};
 pub(crate) use read::OpenError;
 pub(crate) use store::{Log, LogHandle, LogPlace, MILESTONE_BYTES_MAX};
 #[cfg(test)]

@@ -1,53 +1,107 @@
-//! Entries that are kept for replicas which get the state.
+//! Log entries that are retained for replicas which receive a snapshot.
 //!
-//! openraft holds a purge back while it sends entries to a replica, but not while it sends the state. What comes after
-//! that state would be gone when the replica has installed it, and it would need the next state, for ever.
+//! openraft delays a purge while it sends entries to a replica, but not while it sends a snapshot. The entries after the
+//! snapshot would be gone once the replica has installed it, and the replica would need one snapshot after another.
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// A replica that has installed a state asks for the entries after it within this.
+use tokio::time::Instant;
+
+/// A replica that has installed a snapshot requests the following entries within this time.
 const FOLLOWS_WITHIN: Duration = Duration::from_secs(10);
 
-/// The last entries of the states that are being sent.
+/// The snapshots that are being sent.
 #[derive(Debug, Default)]
-pub(crate) struct Needed(Mutex<Vec<u64>>);
+pub(crate) struct Needed(Mutex<Vec<Arc<Transfer>>>);
 
-/// Keeps the entries behind a state, until a while after it is dropped.
+#[derive(Debug)]
+struct Transfer {
+    /// The index of the snapshot's last entry.
+    last: u64,
+    sent_bytes: AtomicU64,
+}
+
+/// Retains the entries after a snapshot, until a while after it is dropped.
 pub(crate) struct Sending {
     needed: Arc<Needed>,
-    last: u64,
+    transfer: Arc<Transfer>,
+    started: Instant,
+    /// The additional time for the replica to catch up.
+    catch_up: Duration,
 }
 
 impl Needed {
-    fn lock(&self) -> MutexGuard<'_, Vec<u64>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<Arc<Transfer>>> {
         self.0.lock().expect("no panic under this lock")
     }
 
-    /// A state is sent whose last entry has this index.
+    /// Registers a snapshot whose last entry has this index.
     pub(crate) fn behind(self: &Arc<Needed>, last: u64) -> Sending {
-        self.lock().push(last);
+        let sent_bytes = AtomicU64::new(0);
+        let transfer = Arc::new(Transfer { last, sent_bytes });
+        self.lock().push(transfer.clone());
         Sending {
             needed: self.clone(),
-            last,
+            transfer,
+            started: Instant::now(),
+            catch_up: Duration::ZERO,
         }
     }
 
-    /// Entries up to here aren't needed.
+    /// The last index that no transfer needs.
     pub(crate) fn before(&self) -> u64 {
-        self.lock().iter().min().copied().unwrap_or(u64::MAX)
+        let last = self.lock().iter().map(|transfer| transfer.last).min();
+        last.unwrap_or(u64::MAX)
+    }
+
+    /// The bytes of the largest transfer so far. A log up to this size is cheaper to send than another snapshot.
+    pub(crate) fn sent_bytes(&self) -> u64 {
+        let all = self.lock();
+        let bytes = all.iter().map(|transfer| transfer.sent_bytes.load(Relaxed));
+        bytes.max().unwrap_or(0)
+    }
+}
+
+impl Sending {
+    pub(crate) fn set_sent_bytes(&self, bytes: u64) {
+        self.transfer.sent_bytes.store(bytes, Relaxed);
+    }
+
+    /// Ends a successful transfer. The backlog has grown for the whole transfer, so the replica gets as long again to fetch it.
+    pub(crate) fn complete(mut self) {
+        self.catch_up = self.started.elapsed();
     }
 }
 
 impl Drop for Sending {
     fn drop(&mut self) {
-        let (needed, last) = (self.needed.clone(), self.last);
+        let (needed, transfer) = (self.needed.clone(), self.transfer.clone());
+        let retention = FOLLOWS_WITHIN + self.catch_up;
         tokio::spawn(async move {
-            tokio::time::sleep(FOLLOWS_WITHIN).await;
-            let mut all = needed.lock();
-            if let Some(at) = all.iter().position(|other| *other == last) {
-                all.swap_remove(at);
-            }
+            tokio::time::sleep(retention).await;
+            needed.lock().retain(|other| !Arc::ptr_eq(other, &transfer));
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::sleep;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_transfer_retains_entries_for_as_long_again() {
+        let needed = Arc::<Needed>::default();
+        let (failed, sending) = (needed.behind(5), needed.behind(7));
+        sleep(Duration::from_secs(100)).await;
+        drop(failed);
+        sending.complete();
+        assert_eq!(needed.before(), 5);
+        sleep(Duration::from_secs(109)).await;
+        assert_eq!(needed.before(), 7);
+        sleep(Duration::from_secs(2)).await;
+        assert_eq!(needed.before(), u64::MAX);
     }
 }

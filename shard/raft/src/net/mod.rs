@@ -8,6 +8,7 @@ mod receive;
 mod send;
 mod snapshot_in;
 mod snapshot_out;
+mod snapshot_pace;
 #[cfg(test)]
 mod snapshot_tests;
 
@@ -17,6 +18,7 @@ pub(crate) use read_index::{LeaderChecks, Tally, majorities};
 pub use receive::Inbox;
 pub(crate) use receive::ReplicaReceiver;
 pub(crate) use send::DialerFactory;
+pub(crate) use snapshot_pace::RateLimit;
 
 /// The addresses of nodes.
 pub trait Directory: Send + Sync + 'static {

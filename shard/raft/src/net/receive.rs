@@ -357,12 +357,16 @@ async fn serve_snapshot(
 ) {
     let take = async {
         while let Some((frame, chunk)) = queue.recv().await {
-            let response = staging.take(&replica.raft, chunk).await;
-            let refused = !response.accepted;
-            reply(&link, &frame, &response);
-            if refused {
-                return;
+            let mut response = wire::SnapshotResponse::default();
+            match staging.take(&replica.raft, chunk).await {
+                Ok(taken) => (staging, response.vote) = taken,
+                Err(reason) => {
+                    response.reason = reason;
+                    return reply(&link, &frame, &response);
+                }
             }
+            response.accepted = true;
+            reply(&link, &frame, &response);
         }
     };
     tokio::select! {

@@ -47,6 +47,7 @@ pub(crate) struct DialerFactory {
     pub(crate) peers: Arc<Peers>,
     pub(crate) directory: Arc<dyn Directory>,
     pub(crate) snapshot_chunk_bytes: usize,
+    pub(crate) snapshot_rate: Arc<super::RateLimit>,
     /// The last index of the log of this side.
     pub(crate) appended: watch::Sender<u64>,
     /// Entries that its log keeps.

@@ -1,7 +1,12 @@
 //! Receiving a state: chunks go under a storage id of their own, which takes over only when all of
 //! them are there and add up.
+//!
+//! Chunks bypass the write-ahead log, so each value is written once: by a flush, into a table or a blob file. One flush after
+//! the last chunk makes the state durable before the replica's pointer moves to it. A crash before that leaves an unreferenced
+//! storage id, which the next start removes.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use caucus_engine::{Engine, Space, WriteBatch, keys};
 use caucus_planted as planted;
@@ -9,10 +14,20 @@ use openraft::storage::Snapshot;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::snapshot_out::add_to_hash;
+use super::snapshot_pace::Progress;
 use crate::metrics;
+use crate::run_blocking::run_blocking;
 use crate::state::{Places, Staged, StateSnapshot};
 use crate::types::Raft;
 use crate::wire;
+
+/// The receiver checks the engine's backlog after this many bytes.
+const BACKLOG_CHECK_BYTES: u64 = 8 << 20;
+/// The transfer pauses at this many files in level 0. RocksDB delays all writes of the node at 20 in one column family.
+const LEVEL0_FILES_MAX: u64 = 16;
+/// The length of one pause, and the number of pauses for one check. Their product is far below the sender's timeout.
+const BACKLOG_PAUSE: Duration = Duration::from_millis(50);
+const BACKLOG_PAUSES_MAX: u32 = 100;
 
 /// One transfer under way.
 pub(super) struct Staging {
@@ -22,6 +37,10 @@ pub(super) struct Staging {
     sequence: u64,
     pairs: u64,
     hash: Xxh3,
+    progress: Progress,
+    /// The bytes received so far, and at the last check of the backlog.
+    bytes: u64,
+    checked_bytes: u64,
 }
 
 impl Staging {
@@ -35,37 +54,27 @@ impl Staging {
             sequence: 0,
             pairs: 0,
             hash: Xxh3::new(),
+            progress: Progress::new("received"),
+            bytes: 0,
+            checked_bytes: 0,
         })
     }
 
-    /// Takes the next chunk, and installs the state with the last one.
+    /// Takes the next chunk, and installs the state with the last one. Returns the replica's vote after an installation.
+    ///
+    /// The blocking thread owns the transfer while it writes, so a cancelled transfer is removed only after its last write.
     pub(super) async fn take(
-        &mut self,
+        mut self,
         raft: &Raft,
         chunk: wire::SnapshotChunk,
-    ) -> wire::SnapshotResponse {
-        match self.try_take(raft, chunk).await {
-            Ok(vote) => wire::SnapshotResponse {
-                accepted: true,
-                vote,
-                reason: String::new(),
-            },
-            Err(reason) => wire::SnapshotResponse {
-                accepted: false,
-                vote: None,
-                reason,
-            },
-        }
-    }
-
-    async fn try_take(
-        &mut self,
-        raft: &Raft,
-        chunk: wire::SnapshotChunk,
-    ) -> Result<Option<wire::Vote>, String> {
-        let vote = chunk.vote;
-        let Some((staged, applied)) = self.stage(chunk)? else {
-            return Ok(None);
+    ) -> Result<(Staging, Option<wire::Vote>), String> {
+        self.yield_to_compaction().await;
+        let (vote, engine) = (chunk.vote, self.engine.clone());
+        let stage = move || self.stage(chunk).map(|complete| (self, complete));
+        let staged = run_blocking(engine.as_ref(), stage).await;
+        let (this, complete) = staged.map_err(|error| error.to_string())??;
+        let Some((staged, applied)) = complete else {
+            return Ok((this, None));
         };
         let snapshot = Snapshot {
             meta: applied.meta(),
@@ -76,10 +85,26 @@ impl Staging {
             .await
             .map_err(|_| "the replica has stopped".to_owned())?;
         metrics::snapshot("received", "ok");
-        Ok(Some(installed.vote.into()))
+        Ok((this, Some(installed.vote.into())))
     }
 
-    /// Stores the next chunk; after the last one the whole, if it adds up.
+    /// Pauses while compactions lag, so that the transfer does not stall the writes of other replicas.
+    async fn yield_to_compaction(&mut self) {
+        if self.bytes < self.checked_bytes + BACKLOG_CHECK_BYTES {
+            return;
+        }
+        self.checked_bytes = self.bytes;
+        for _ in 0..BACKLOG_PAUSES_MAX {
+            let stats = self.engine.stats();
+            let is_stalled = stats.writes_stopped || stats.delayed_write_bytes > 0;
+            if !is_stalled && stats.level0_files < LEVEL0_FILES_MAX {
+                return;
+            }
+            tokio::time::sleep(BACKLOG_PAUSE).await;
+        }
+    }
+
+    /// Stores the next chunk; after the last one the whole, if it adds up. The whole is durable.
     pub(super) fn stage(
         &mut self,
         chunk: wire::SnapshotChunk,
@@ -95,8 +120,14 @@ impl Staging {
             ));
         };
         self.sequence += 1;
+        self.bytes = self.progress.add(&chunk);
+        // The sender's cluster has reached the format level of blob files, but this node may not have applied that yet.
+        let is_large = |pair: &wire::Pair| pair.key.first() == Some(&keys::state_kind::VALUE);
+        if chunk.pairs.iter().any(is_large) {
+            self.engine.enable_blob_files();
+        }
         let prefix = keys::prefix_range(staged.storage()).start;
-        let mut batch = WriteBatch::new();
+        let mut batch = WriteBatch::with_capacity(chunk.pairs.len());
         // Nothing that tests can do damages a state on its way, so the bug brings that along.
         let lost = usize::from(planted::is(planted::SNAPSHOT_NOT_CHECKED));
         for pair in chunk.pairs.iter().skip(lost) {
@@ -106,7 +137,7 @@ impl Staging {
         }
         self.pairs += chunk.pairs.len() as u64;
         self.engine
-            .write(batch.essential())
+            .write(batch.essential().unlogged())
             .map_err(|error| error.to_string())?;
         if planted::fails(planted::SNAPSHOT_RECEIVING) {
             return Err("as a test wants it".to_owned());
@@ -118,6 +149,7 @@ impl Staging {
         if !adds_up && !planted::is(planted::SNAPSHOT_NOT_CHECKED) {
             return Err("the chunks do not add up to what was sent".to_owned());
         }
+        self.engine.flush().map_err(|error| error.to_string())?;
         let Some(staged) = self.staged.take() else {
             return Err("this transfer has ended".to_owned());
         };

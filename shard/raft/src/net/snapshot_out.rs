@@ -15,14 +15,19 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::send::{Dialer, rpc_error};
+use super::snapshot_pace::Progress;
+use crate::log::Sending;
 use crate::metrics;
 use crate::run_blocking::run_blocking;
 use crate::state::{OpenraftSnapshot, SnapshotSource, StateSnapshot};
 use crate::types::{TypeConfig, Vote};
 use crate::wire;
 
-/// Chunks that may be unanswered.
-const CHUNKS_UNDER_WAY_MAX: usize = 4;
+/// The bytes that may be unanswered: enough for the default rate at a round trip of 30 ms ...
+const WINDOW_BYTES: usize = 4 << 20;
+/// ... in at least and at most this many chunks. The receiver of every release queues 64.
+const WINDOW_CHUNKS_MIN: usize = 4;
+const WINDOW_CHUNKS_MAX: usize = 16;
 /// The receiver writes a chunk, or installs the whole, within this.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -44,11 +49,13 @@ impl NetSnapshot<TypeConfig> for Dialer {
             )));
         };
         let last = source.applied.last.map_or(0, |last| last.index);
-        let _sending = self.factory.needed.behind(last);
-        tokio::select! {
+        let sending = self.factory.needed.behind(last);
+        let response = tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = send(self, vote, source) => sent,
-        }
+            sent = send(self, vote, source, &sending) => sent,
+        }?;
+        sending.complete();
+        Ok(response)
     }
 }
 
@@ -56,27 +63,31 @@ async fn send(
     dialer: &Dialer,
     vote: Vote,
     source: SnapshotSource,
+    sending: &Sending,
 ) -> Result<SnapshotResponse<TypeConfig>, Failure> {
     let begun = Instant::now();
     dialer.check_space().map_err(StreamingError::Unreachable)?;
     let peer = dialer.peer().map_err(StreamingError::Unreachable)?;
     let lane = peer.own_lane().await.map_err(failure)?;
-    let chunk_bytes = dialer.factory.snapshot_chunk_bytes;
-    let sent = send_chunks(dialer.to, vote, source, chunk_bytes, &lane).await;
+    let sent = send_chunks(dialer, vote, source, sending, &lane).await;
     lane.link().close();
     metrics::snapshot_sent(begun.elapsed(), sent.is_ok());
     sent
 }
 
 async fn send_chunks(
-    to: wire::To,
+    dialer: &Dialer,
     vote: Vote,
     source: SnapshotSource,
-    chunk_bytes: usize,
+    sending: &Sending,
     lane: &Lane,
 ) -> Result<SnapshotResponse<TypeConfig>, Failure> {
-    let reader = ChunkReader::new(to, vote.into(), source, chunk_bytes);
-    let chunks = stream::try_unfold(reader, |mut reader| async move {
+    let chunk_bytes = dialer.factory.snapshot_chunk_bytes;
+    let window = (WINDOW_BYTES / chunk_bytes.max(1)).clamp(WINDOW_CHUNKS_MIN, WINDOW_CHUNKS_MAX);
+    let rate = dialer.factory.snapshot_rate.clone();
+    let mut progress = Progress::new("sent");
+    let reader = ChunkReader::new(dialer.to, vote.into(), source, chunk_bytes);
+    let chunks = stream::try_unfold((reader, rate), |(mut reader, rate)| async move {
         // The scan reads the disk, so it gets a thread that may block.
         let engine = reader.source.engine.clone();
         let read = run_blocking(engine.as_ref(), move || {
@@ -84,12 +95,18 @@ async fn send_chunks(
             (reader, chunk)
         });
         let (reader, chunk) = read.await.map_err(|error| other(&error))?;
-        Ok::<_, Failure>(chunk.map_err(|error| other(&error))?.map(|c| (c, reader)))
+        let chunk = chunk.map_err(|error| other(&error))?;
+        if let Some(chunk) = &chunk {
+            rate.admit(chunk.encoded_len()).await;
+        }
+        Ok::<_, Failure>(chunk.map(|chunk| (chunk, (reader, rate))))
     });
     let answers = chunks
         .map(|chunk| {
-            let asked = chunk
-                .map(|chunk| lane.ask(Service::RaftSnapshot, Bytes::from(chunk.encode_to_vec())));
+            let asked = chunk.map(|chunk| {
+                sending.set_sent_bytes(progress.add(&chunk));
+                lane.ask(Service::RaftSnapshot, Bytes::from(chunk.encode_to_vec()))
+            });
             async move {
                 let answer = asked?.map_err(failure)?;
                 let answer = tokio::time::timeout(CHUNK_TIMEOUT, answer).await;
@@ -97,7 +114,7 @@ async fn send_chunks(
                 wire::SnapshotResponse::decode(body).map_err(|error| other(&error))
             }
         })
-        .buffered(CHUNKS_UNDER_WAY_MAX);
+        .buffered(window);
     let last = answers
         .try_fold(None, |_, response| async move {
             match response.accepted {
@@ -180,14 +197,14 @@ impl ChunkReader {
                 self.ended = true;
                 break;
             };
-            let mut after = key.to_vec();
-            after.push(0);
-            self.next = after.into();
             let is_dedup = key.get(prefix) == Some(&keys::state_kind::DEDUP);
             if is_dedup && planted::is(planted::DEDUP_NOT_IN_SNAPSHOT) {
                 continue;
             }
             bytes += key.len() + value.len();
+            if bytes >= self.chunk_bytes {
+                self.next = [&key[..], &[0]].concat().into();
+            }
             let pair = wire::Pair {
                 key: key.slice(prefix..),
                 value,

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use caucus_engine::memory::MemoryEngine;
+use caucus_engine::rocks::{self, RocksEngine};
 use caucus_engine::{Direction, Engine, Reader, Space, WriteBatch, keys};
 use proptest::prelude::*;
 use prost::Message;
 
 use super::snapshot_in::Staging;
 use super::snapshot_out::ChunkReader;
-use crate::state::{Places, SnapshotSource};
+use crate::state::{Places, SnapshotSource, Staged};
 use crate::wire;
 
 type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -93,6 +94,57 @@ fn receive(frames: &[Vec<u8>]) -> (Option<Pairs>, Pairs) {
     }
     drop(staging);
     (taken, stored(&engine))
+}
+
+fn stage_all(
+    staging: &mut Staging,
+    chunks: Vec<wire::SnapshotChunk>,
+) -> Result<Option<Staged>, String> {
+    let mut complete = None;
+    for chunk in chunks {
+        complete = staging.stage(chunk)?.map(|(staged, _)| staged);
+    }
+    Ok(complete)
+}
+
+/// 100 records of kind VALUE, of 4 KiB each.
+fn large_values() -> Pairs {
+    let pair = |number: u8| (vec![keys::state_kind::VALUE, number], vec![number; 4096]);
+    (0..100).map(pair).collect()
+}
+
+#[test]
+fn a_complete_snapshot_is_durable_and_a_failed_flush_refuses_it() {
+    let engine = MemoryEngine::new();
+    let shared: Arc<dyn Engine> = Arc::new(engine.clone());
+    let places = Places::open(shared.clone()).unwrap();
+    let receive = || {
+        let mut staging = Staging::new(shared.clone(), &places).unwrap();
+        stage_all(&mut staging, chunks(&large_values(), 10_000))
+    };
+    engine.fail_next_flush(caucus_engine::Error::Closed);
+    assert!(receive().is_err());
+    assert_eq!(stored(&engine), Pairs::new());
+    receive().unwrap().unwrap().keep();
+    assert_eq!(stored(&engine.crash()), large_values());
+}
+
+#[test]
+fn large_values_bypass_the_write_ahead_log_and_reach_blob_files() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = RocksEngine::open(directory.path(), rocks::Options::default()).unwrap();
+    let engine: Arc<dyn Engine> = Arc::new(engine);
+    let places = Places::open(engine.clone()).unwrap();
+    let mut staging = Staging::new(engine.clone(), &places).unwrap();
+    let mut chunks = chunks(&large_values(), 10_000);
+    let last = chunks.split_off(chunks.len() - 1);
+    stage_all(&mut staging, chunks).unwrap();
+    let (sender, synced) = std::sync::mpsc::channel();
+    engine.sync(Box::new(move |outcome| sender.send(outcome).unwrap()));
+    synced.recv().unwrap().unwrap();
+    assert!(engine.stats().wal_bytes < 4096);
+    let _staged = stage_all(&mut staging, last).unwrap().unwrap();
+    assert!(engine.stats().blob_bytes > 0);
 }
 
 proptest! {

@@ -67,6 +67,14 @@ async fn a_log_is_kept_behind_a_state_that_is_sent() {
         group.trim_log(100 << 10, 50 << 10).await;
     }
     assert!(group.log.purgeable(0).0 > 900 << 10);
+    // A snapshot that is larger than the log raises the limit.
+    sending.set_sent_bytes(10 << 20);
+    for _ in 0..5 {
+        group.trim_log(50 << 10, 25 << 10).await;
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+    assert!(group.log.purgeable(0).0 > 900 << 10);
+    sending.set_sent_bytes(0);
     // Not for ever: a log of so many times its limit is cut.
     super::support::within("a purge", async {
         while group.log.purgeable(0).0 > 500 << 10 {
