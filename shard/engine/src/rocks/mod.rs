@@ -44,9 +44,12 @@
 //! If the write-ahead log itself does, the engine is poisoned, see above; what was synced is
 //! found at the next open.
 //!
-//! **Corrupt tables** are found by reads, compactions and a background scan (`verify`). The first finding is stored
+//! **Deleted data** leaves the disk through compactions that `reclaim` forces. Large records may lie in blob files (`blobs`).
+//!
+//! **Corrupt tables and blob files** are found by reads, compactions and a background scan (`verify`). The first finding is stored
 //! (`corruption`) and reported in [`Stats::corruption`].
 
+mod blobs;
 mod corruption;
 mod format;
 mod keeper;
@@ -86,7 +89,7 @@ pub struct RocksEngine {
     /// Declared before `store`, so that the threads end before the database closes.
     syncer: Syncer,
     reclaim: Reclaim,
-    _keeper: Keeper,
+    keeper: Keeper,
     store: Arc<Store>,
 }
 
@@ -101,7 +104,7 @@ impl RocksEngine {
         Ok(Self {
             syncer,
             reclaim,
-            _keeper: keeper,
+            keeper,
             store,
         })
     }
@@ -109,11 +112,7 @@ impl RocksEngine {
 
 impl Engine for RocksEngine {
     fn write(&self, batch: WriteBatch) -> Result<()> {
-        self.store.write(&batch)?;
-        if self.store.is_low() {
-            self.reclaim.deleted(&batch);
-        }
-        Ok(())
+        self.reclaim.write(&batch)
     }
 
     fn sync(&self, done: SyncDone) {
@@ -138,6 +137,12 @@ impl Engine for RocksEngine {
         }
         self.store.refresh_space();
         Ok(())
+    }
+
+    fn enable_blob_files(&self) {
+        if self.store.request_blob_files() {
+            self.keeper.wake();
+        }
     }
 
     fn space(&self) -> SpaceState {
@@ -185,6 +190,10 @@ fn failure(error: rocksdb::Error) -> Error {
         ErrorKind::Corruption => Error::Corruption { context },
         ErrorKind::InvalidArgument | ErrorKind::NotSupported => Error::Format { context },
         ErrorKind::ShutdownInProgress => Error::Closed,
+        _ if context.contains(blobs::SUFFIX) && context.contains("No such file") => {
+            let context = format!("{}: {context}", blobs::MISSING);
+            Error::Corruption { context }
+        }
         _ if context.contains("No space left on device") || context.contains("Disk quota") => {
             Error::NoSpace { context }
         }
