@@ -323,7 +323,7 @@ fn leases() {
         lease: 77,
         lease_grant: 9,
         lease_open: 10,
-        version: 0,
+        ..Put::default()
     };
     check(put, LEASED_PUT);
     let remove = Remove {
