@@ -208,6 +208,8 @@ pub(crate) struct Raft {
     pub(crate) log_bytes_kept: u64,
     /// Bytes in one chunk of a snapshot.
     pub(crate) snapshot_chunk_bytes: usize,
+    /// The rate limit for all snapshots that the node sends; 0 is no limit.
+    pub(crate) snapshot_bytes_per_second: u64,
 }
 
 /// The storage engine.

@@ -310,6 +310,9 @@ impl Raft {
         if self.log_bytes_kept >= self.log_bytes_max {
             return Err("raft.log_bytes_kept: must be below log_bytes_max".to_owned());
         }
+        if (1..1 << 20).contains(&self.snapshot_bytes_per_second) {
+            return Err("raft.snapshot_bytes_per_second: must be 0 or at least 1048576".to_owned());
+        }
         within(
             "raft.snapshot_chunk_bytes",
             self.snapshot_chunk_bytes,
@@ -470,6 +473,7 @@ mod tests {
             ),
             ("raft.append_bytes_max=0", "raft.append_bytes_max"),
             ("raft.log_bytes_kept=67108864", "raft.log_bytes_kept"),
+            ("raft.snapshot_bytes_per_second=128", "raft.snapshot_bytes"),
             (
                 "storage.write_buffers_bytes=1",
                 "storage.write_buffers_bytes",

@@ -77,6 +77,7 @@ pub(super) fn raft_options(config: &Checked) -> caucus_raft::Options {
         log_bytes_max,
         log_bytes_kept: raft.log_bytes_kept.min(log_bytes_max / 2),
         snapshot_chunk_bytes: raft.snapshot_chunk_bytes,
+        snapshot_bytes_per_second: raft.snapshot_bytes_per_second,
     }
 }
 
