@@ -24,13 +24,13 @@ async function taken(port) {
   }
 }
 
-/** The first of the ports that `caucus dev` wants: two for each node, ten apart. */
+/** The first of the ports that `caucus dev` wants: three for each node, ten apart. */
 async function freePort() {
   for (;;) {
     const first = await taken(0);
     if (!first) throw new Error('the system has no port');
     const base = /** @type {import('node:net').AddressInfo} */ (first.address()).port;
-    const others = [1, 10, 11, 20, 21].map((more) => (base + more < 65536 ? taken(base + more) : null));
+    const others = [1, 2, 10, 11, 12, 20, 21, 22].map((more) => (base + more < 65536 ? taken(base + more) : null));
     const held = [first, ...(await Promise.all(others))];
     for (const server of held) if (server) await new Promise((closed) => server.close(closed));
     if (held.every(Boolean)) return base;
@@ -57,7 +57,8 @@ export async function start(program) {
       `balance.bytes_per_second=${MOVED_A_SECOND}`,
     ];
     const dev = spawn(program, args, { stdio: ['ignore', 'pipe', 'pipe'] });
-    const ended = once(dev, 'exit');
+    // Unlike 'exit', 'close' follows the last output, which decides on a retry.
+    const ended = once(dev, 'close');
     let told = '';
     let errors = '';
     dev.stderr.on('data', (text) => (errors += text));

@@ -7,6 +7,8 @@
  */
 
 import assert from 'node:assert/strict';
+import { randomBytes } from 'node:crypto';
+import { setTimeout as sleep } from 'node:timers/promises';
 
 import { chromium } from 'playwright-core';
 
@@ -21,6 +23,27 @@ const HOSTILE = '<img src=x onerror="document.title=1"><b>hello</b>';
 
 /** Whatever the browser complained about: a script, or what the page's policy forbids. @type {string[]} */
 const complaints = [];
+/** The HTTP statuses that the current step provokes. @type {Set<number>} */
+const provoked = new Set();
+/** Every line of text that a page has displayed. @type {Set<string>} */
+const displayed = new Set();
+
+/** Runs in the browser: reports the rendered text after each change. */
+function reportText() {
+  const report = () => /** @type {any} */ (globalThis).textDisplayed(document.body?.innerText ?? '');
+  new MutationObserver(report).observe(document, { subtree: true, childList: true, characterData: true });
+}
+
+/**
+ * A failed request is a complaint, unless the test provoked it or it is a read that got 503. An overloaded machine causes
+ * elections, and the console repeats such reads.
+ * @param {import('playwright-core').Response} response
+ */
+function checkStatus(response) {
+  const [status, method] = [response.status(), response.request().method()];
+  if (status < 400 || provoked.has(status) || (status === 503 && method === 'GET')) return;
+  complaints.push(`${method} ${response.url()}: ${status}`);
+}
 
 /** A window of its own: browsers draw what is behind another one once a second. @param {string} address */
 async function open(address) {
@@ -28,8 +51,15 @@ async function open(address) {
   page.setDefaultTimeout(PATIENCE);
   page.on('pageerror', (error) => complaints.push(String(error)));
   page.on('console', (message) => {
-    if (message.type() === 'error') complaints.push(message.text());
+    // The message of a failed request lacks the method, so `checkStatus` judges the response instead.
+    const isStatus = message.text().includes('the server responded with a status of');
+    if (message.type() === 'error' && !isStatus) complaints.push(message.text());
   });
+  page.on('response', checkStatus);
+  await page.exposeFunction('textDisplayed', (/** @type {string} */ text) => {
+    for (const line of text.split('\n')) displayed.add(line);
+  });
+  await page.addInitScript(reportText);
   await page.goto(address);
   return page;
 }
@@ -44,6 +74,27 @@ async function sees(page, text) {
   await page.getByText(text).first().waitFor();
 }
 
+/** Waits for a transient text, such as a notice, which may already have disappeared. @param {RegExp} text */
+async function saw(text) {
+  const deadline = performance.now() + PATIENCE;
+  while (![...displayed].some((line) => text.test(line))) {
+    assert.ok(performance.now() < deadline, `${text} was never displayed`);
+    await sleep(50);
+  }
+}
+
+/** Sends an idempotent request, and repeats it while the cluster is unavailable. @param {string} url @param {RequestInit} init */
+async function send(url, init) {
+  const deadline = performance.now() + PATIENCE;
+  for (;;) {
+    const response = await fetch(url, { ...init, headers: { ...init.headers, connection: 'close' } });
+    const body = await response.text();
+    if (response.ok) return;
+    assert.ok([503, 504].includes(response.status) && performance.now() < deadline, `${url}: ${body}`);
+    await sleep(200);
+  }
+}
+
 /** @param {Page} page @param {Page} other */
 async function putsAKey(page, other) {
   await other.getByRole('link', { name: 'Live changes' }).click();
@@ -53,7 +104,7 @@ async function putsAKey(page, other) {
   await page.locator('input[name=key]').fill('/greetings/first');
   await page.locator('textarea').fill(HOSTILE);
   await page.getByRole('button', { name: 'Save' }).click();
-  await sees(page, '/greetings/first was written');
+  await saw(/\/greetings\/first was written/);
   const row = other.getByRole('row').filter({ hasText: '/greetings/first' });
   await row.getByText(HOSTILE).waitFor();
   assert.equal(await other.locator('main img, main b').count(), 0, 'a value became markup');
@@ -64,22 +115,22 @@ async function editsAKey(page, node) {
   await page.getByRole('button', { name: 'Edit' }).click();
   await page.locator('textarea').fill('mine');
   const headers = { 'content-type': 'text/plain' };
-  await fetch(`${node}/v1/kv/%2Fgreetings%2Ffirst`, { method: 'PUT', body: 'theirs', headers });
+  provoked.add(412);
+  await send(`${node}/v1/kv/%2Fgreetings%2Ffirst`, { method: 'PUT', body: 'theirs', headers });
   await page.getByRole('button', { name: 'Save' }).click();
   await sees(page, 'condition_failed');
   await page.getByRole('button', { name: 'Cancel' }).click();
   await page.getByRole('region', { name: 'Value', exact: true }).getByText('theirs').waitFor();
-  // The browser tells of each refused request.
-  complaints.splice(0, complaints.length, ...complaints.filter((text) => !text.includes('412')));
+  provoked.delete(412);
 }
 
 /** Enough for moves to take some seconds; each directory is in one vnode. @param {string} node */
 async function fill(node) {
-  const value = 'x'.repeat(20_000);
+  // The rate limit of moves counts compressed bytes, so the value must not compress.
+  const value = randomBytes(15_000).toString('base64');
   for (let first = 0; first < 150; first += 50) {
     const operations = Array.from({ length: 50 }, (_, at) => ({ put: { key: `/load/${first + at}/key`, value } }));
-    const answer = await fetch(`${node}/v1/batch`, { method: 'POST', body: JSON.stringify({ operations }) });
-    assert.equal(answer.status, 200);
+    await send(`${node}/v1/batch`, { method: 'POST', body: JSON.stringify({ operations }) });
   }
 }
 
@@ -92,8 +143,8 @@ async function addsAGroup(page, other, node) {
   await sees(page, 'Nothing moves.');
   await page.getByRole('button', { name: 'Add' }).click();
   await agree(page, 'Add');
-  await sees(page, 'A group was added.');
-  await sees(page, /\d+ vnodes have yet to move/);
+  await saw(/A group was added\./);
+  await saw(/\d+ vnodes have yet to move/);
   await sees(page, 'Nothing moves.');
   await other.getByRole('img', { name: /group 4 2\d\.\d%/ }).waitFor();
 }
@@ -110,15 +161,15 @@ async function rollsBack(page) {
   await page.getByRole('link', { name: 'New value' }).click();
   await page.locator('input[name=path]').fill('app/pool');
   await publishes(page, '{"size": 5}');
-  await sees(page, 'published as version 1');
+  await saw(/published as version 1/);
   await page.getByRole('button', { name: 'New version' }).click();
   await publishes(page, '{"size": 9}');
-  await sees(page, 'published as version 2');
+  await saw(/published as version 2/);
   const value = page.getByRole('region', { name: 'Value', exact: true });
   await value.getByText('"size": 9').waitFor();
   await page.getByRole('button', { name: 'Roll back to version 1' }).click();
   await agree(page, 'Roll back');
-  await sees(page, 'that is version 3');
+  await saw(/that is version 3/);
   await value.getByText('"size": 5').waitFor();
 }
 
@@ -126,23 +177,24 @@ async function rollsBack(page) {
 async function signsIn(page, node) {
   const put = async (/** @type {string} */ path, /** @type {object} */ body) => {
     const headers = { 'content-type': 'application/json' };
-    const answer = await fetch(`${node}${path}`, { method: 'PUT', body: JSON.stringify(body), headers });
-    assert.ok(answer.ok, await answer.text());
+    await send(`${node}${path}`, { method: 'PUT', body: JSON.stringify(body), headers });
   };
+  // Once authentication is enabled, the page's next refresh opens a modal dialog, which blocks all links.
+  await page.getByRole('link', { name: 'Cluster' }).click();
+  await page.getByText('healthy', { exact: true }).waitFor();
+  provoked.add(401);
   await put('/v1/users/root', { password: 'secret', roles: ['root'] });
   await put('/v1/auth', { enabled: true });
-  await page.getByRole('link', { name: 'Cluster' }).click();
   const dialog = page.getByRole('dialog');
   await dialog.locator('input[name=user]').fill('root');
   await dialog.locator('input[name=password]').fill('wrong');
   await agree(page, 'Sign in');
   await dialog.getByText('is wrong').waitFor();
   await dialog.locator('input[name=password]').fill('secret');
-  await agree(page, 'Sign in');
+  const refreshed = page.waitForResponse((response) => response.url().endsWith('/v1/cluster') && response.ok());
+  await Promise.all([refreshed, agree(page, 'Sign in')]);
   await page.getByRole('button', { name: 'Sign out' }).waitFor();
   await page.getByText('healthy', { exact: true }).waitFor();
-  // The browser tells of each refused request.
-  complaints.splice(0, complaints.length, ...complaints.filter((text) => !text.includes('401')));
 }
 
 const [program, browserPath = '/usr/bin/chromium'] = process.argv.slice(2);
@@ -171,6 +223,9 @@ try {
     console.log(`ok: ${name}, ${((performance.now() - begun) / 1000).toFixed(1)} s`);
   }
   assert.deepEqual(complaints, []);
+} catch (error) {
+  console.error('complaints:', complaints, 'last displayed lines:', [...displayed].slice(-30));
+  throw error;
 } finally {
   await browser.close();
   await cluster.stop();
