@@ -2,17 +2,17 @@
 
 import dataclasses
 import json
+import math
 import pathlib
 import subprocess
 from collections.abc import Sequence
 
+from report import Figure
 from systems import System
-from targets import Measurement
+from targets import Measurement, Results
 
 # The limit of `caucus bench kubernetes --nodes`.
 NODES_MAX = 200_000
-# The search ends when the smallest failing size is within this factor of the largest passing one.
-PRECISION = 1.1
 # The time that a trial may take beyond its load: a constant, and the preload's share for each node.
 MARGIN_S = 300
 PRELOAD_S_PER_NODE = 0.2
@@ -20,10 +20,12 @@ PRELOAD_S_PER_NODE = 0.2
 
 @dataclasses.dataclass
 class Search:
-    """Doubles the size until a trial fails, then bisects."""
+    """Doubles or halves the size until one trial has passed and one has failed, then bisects geometrically."""
 
     first: int
     limit: int
+    # The search ends when the smallest failing size is within this factor of the largest passing one.
+    precision: float
     passed: int = 0
     failed: int | None = None
     trials: list[Measurement] = dataclasses.field(default_factory=list)
@@ -32,9 +34,12 @@ class Search:
         """The nodes of the next trial, or None when the search is complete."""
         if self.failed is None:
             return min(2 * self.passed or self.first, self.limit) if self.passed < self.limit else None
-        if self.failed <= max(self.passed * PRECISION, self.passed + 1):
+        if not self.passed:
+            # A system that fails at a sixteenth of the first size fails for a reason other than size.
+            return self.failed // 2 or None if self.failed > self.first // 16 else None
+        if self.failed <= max(self.passed * self.precision, self.passed + 1):
             return None
-        return (self.passed + self.failed) // 2
+        return max(self.passed + 1, round(math.sqrt(self.passed * self.failed)))
 
     def record(self, measured: Measurement) -> None:
         self.trials.append(measured)
@@ -79,6 +84,24 @@ def outcome(measured: Measurement) -> str:
         elif objective["verdict"] != "held":
             reasons.append(f"{objective['name']}: p99 {objective['latency_us']['p99'] / 1000:,.0f} ms")
     return "; ".join(reasons) or "passed"
+
+
+def details(measured: Measurement) -> str:
+    """The p99 of each objective, and the CPU that shows whether the load generator was the limit."""
+    if "error" in measured:
+        return ""
+    latencies = [f"{one['name']} {one['latency_us']['p99'] / 1000:,.0f}" for one in measured["objectives"] if one["latency_us"]]
+    load, servers = (measured[name] / measured["duration_s"] for name in ("load_cpu_s", "server_cpu_s"))
+    return (f"\n  p99 in ms: {', '.join(latencies)}, send delay {measured['send_delay_us']['p99'] / 1000:,.0f}; "
+            f"cores: servers {servers:.2f}, load generator {load:.2f}")
+
+
+def figures(results: Results) -> list[Figure]:
+    """Empty unless the search has run."""
+    ours, theirs = (results.get(f"{system}/kubernetes", {}) for system in ("caucus-grpc", "etcd-grpc"))
+    return [Figure("largest cluster that passed", "nodes", ours.get("nodes_passed"), "≥ 1.5", True, theirs.get("nodes_max")),
+            Figure("smallest cluster that failed", "nodes", ours.get("nodes_failed"), baseline=theirs.get("nodes_failed")),
+            ] if ours or theirs else []
 
 
 def is_complete(measured: Measurement) -> bool:

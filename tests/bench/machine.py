@@ -1,6 +1,7 @@
 """What the machine is, and what processes use of it."""
 
 import argparse
+import contextlib
 import datetime
 import os
 import pathlib
@@ -10,6 +11,11 @@ import time
 from typing import Any
 
 from systems import NODES, Failed, System
+
+# A system is idle when it has used less CPU than this in each sample of a period.
+IDLE_CORES = 0.15
+IDLE_SAMPLE_S = 0.5
+IDLE_PERIOD_S = 2
 
 
 def note(text: str) -> None:
@@ -24,6 +30,15 @@ def cores() -> int:
 
 def describe(options: argparse.Namespace, directory: pathlib.Path, versions: dict[str, str]) -> dict[str, Any]:
     """How the run was made."""
+    return {
+        **hardware(directory, versions),
+        "clients": options.clients, "keys": options.keys, "value_bytes": options.value_size,
+        "duration_s": options.duration, "warmup_s": options.warmup, "rounds": options.rounds,
+        "grpc_connections": options.grpc_connections, "list_clients": options.list_clients}
+
+
+def hardware(directory: pathlib.Path, versions: dict[str, str]) -> dict[str, Any]:
+    """The date, the versions, the machine, and the disk of `directory`."""
     query = ["stat", "-f", "-c", "%T", str(directory)]
     kind = subprocess.run(query, capture_output=True, text=True, check=False).stdout.strip()
     if kind in ("tmpfs", "ramfs"):
@@ -33,10 +48,7 @@ def describe(options: argparse.Namespace, directory: pathlib.Path, versions: dic
     return {
         "date": datetime.date.today().isoformat(), "versions": versions,
         "cores": cores(), "memory_gib": round(memory / (1 << 30)),
-        "sync_ms_p50": syncs[len(syncs) // 2], "sync_ms_p99": syncs[len(syncs) * 99 // 100],
-        "clients": options.clients, "keys": options.keys, "value_bytes": options.value_size,
-        "duration_s": options.duration, "warmup_s": options.warmup, "rounds": options.rounds,
-        "grpc_connections": options.grpc_connections, "list_clients": options.list_clients}
+        "sync_ms_p50": syncs[len(syncs) // 2], "sync_ms_p99": syncs[len(syncs) * 99 // 100]}
 
 
 def sync_times_ms(path: pathlib.Path, count: int = 200) -> list[float]:
@@ -60,6 +72,51 @@ def idle(system: System, seconds: float) -> dict[str, Any]:
     memory = resident(system)
     note(f"{system.name}/idle: {100 * used / elapsed:.1f} % of a core, {memory >> 20} MiB a node")
     return {"cpu_percent": 100 * used / elapsed, "rss_bytes_a_node": memory, "seconds": seconds}
+
+
+def settle(system: System, limit_s: float = 30) -> float:
+    """Waits until background work has ended, at most `limit_s`. Returns the monotonic time at which it was last seen."""
+    begin = busy = time.monotonic()
+    used = total_cpu_seconds(system)
+    while time.monotonic() < busy + IDLE_PERIOD_S:
+        if time.monotonic() > begin + limit_s:
+            note(f"  {system.name} is still busy after {limit_s:.0f} s")
+            break
+        time.sleep(IDLE_SAMPLE_S)
+        before, used = used, total_cpu_seconds(system)
+        if used - before > IDLE_CORES * IDLE_SAMPLE_S:
+            busy = time.monotonic()
+    return busy
+
+
+def total_cpu_seconds(system: System) -> float:
+    return sum(map(cpu_seconds, system.pids()))
+
+
+def written_bytes(system: System) -> int:
+    """Bytes that all processes have sent to the disk."""
+    return sum(process_figure(pid, "io", "write_bytes") for pid in system.pids())
+
+
+def peak_rss_bytes(pid: int) -> int:
+    return 1024 * process_figure(pid, "status", "VmHWM")
+
+
+def process_figure(pid: int, file: str, name: str) -> int:
+    for line in pathlib.Path(f"/proc/{pid}/{file}").read_text().splitlines():
+        if line.startswith(f"{name}:"):
+            return int(line.split()[1])
+    raise Failed(f"process {pid} has exited")
+
+
+def disk_bytes(system: System) -> int:
+    """Allocated bytes of a node, on average."""
+    total = 0
+    for folder, _, files in os.walk(system.directory):
+        for file in files:
+            with contextlib.suppress(FileNotFoundError):
+                total += 512 * os.stat(os.path.join(folder, file)).st_blocks
+    return total // NODES
 
 
 def cpu_seconds(pid: int) -> float:

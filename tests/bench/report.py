@@ -1,14 +1,70 @@
-"""Tables for the terminal, for docs/benchmarks.md and for tests/bench/README.md."""
+"""Tables for the terminal, for the pages under docs/ and for tests/bench/README.md."""
 
+import dataclasses
 import pathlib
+from collections.abc import Sequence
 from typing import Any
 
-from targets import Measurement, Results, Row
+from targets import Measurement, Results, Row, ratio
 
 BEGIN = "<!-- compare: begin (written by tests/bench/compare --write) -->"
 END = "<!-- compare: end -->"
 DISTURBED_CORES = 0.2
 TITLE = "# Benchmarks\n\n"
+
+
+@dataclasses.dataclass
+class Figure:
+    """A measured value. Its bound, such as `≤ 2`, applies to the ratio to the baseline if `is_ratio`, else to the value."""
+
+    what: str
+    unit: str
+    value: float | None
+    bound: str = ""
+    is_ratio: bool = False
+    baseline: float | None = None
+
+    def judged(self) -> float | None:
+        return ratio(self.value, self.baseline) if self.is_ratio else self.value
+
+    def verdict(self) -> str:
+        if not self.bound:
+            return ""
+        sign, limit = self.bound.split()
+        return Row(self.what, self.judged(), float(limit), sign == "≥", "").verdict()
+
+    def is_unmet(self) -> bool:
+        return self.verdict() not in ("", "reached")
+
+    def cells(self) -> list[str]:
+        def text(number: float | None, unit: str) -> str:
+            if number is None:
+                return "-"
+            digits = 0 if number >= 100 or not unit else 1 if number >= 10 else 2
+            return f"{number:,.{digits}f} {unit}".replace(" /", "/").strip()
+
+        bound = self.bound and f"{self.bound} {'×' if self.is_ratio else self.unit}".strip()
+        return [self.what, text(self.value, self.unit), text(self.baseline, self.unit),
+                text(self.judged() if self.is_ratio else None, "×"), bound, self.verdict()]
+
+
+def figure_table(figures: list[Figure], value: str = "Caucus", baseline: str = "baseline") -> list[list[str]]:
+    return [["figure", value, baseline, "ratio", "bound", ""], *(figure.cells() for figure in figures)]
+
+
+def conditions(run: dict[str, Any], settings: Sequence[str] = ()) -> str:
+    """The sentences that precede a generated table."""
+    versions = ", ".join(f"{name} {version}" for name, version in run["versions"].items())
+    changed = f" The nodes ran with `{'`, `'.join(settings)}`." if settings else ""
+    return (f"The run of {run['date']} used {versions}. Servers and clients shared {run['cores']} cores,\n"
+            f"{run['memory_gib']} GiB of memory and one disk, on which a synced 4 KiB write takes "
+            f"{run['sync_ms_p50']:.2f} ms at the median.{changed}")
+
+
+def write_table(path: pathlib.Path, name: str, introduction: str, table: list[list[str]]) -> None:
+    """Replaces the generated part of a page that has this name."""
+    begin, end = f"<!-- {name}: begin (written by --write) -->", f"<!-- {name}: end -->"
+    write_section(path, f"{begin}\n\n{introduction}\n\n{markdown(table)}\n\n{end}", begin, end)
 
 
 def disturbance(report: Measurement) -> float:
@@ -32,13 +88,6 @@ def measured_table(results: Results) -> list[list[str]]:
             f"{servers.get('rss_bytes_max', 0) / (1 << 20):.0f}",
             f"{disturbance(report):.2f}"])
     return lines
-
-
-def kubernetes_table(results: Results) -> list[list[str]]:
-    """One line for each system; empty unless the search has run."""
-    lines = [[name, f"{result['nodes_passed']:,}", f"{result['nodes_failed']:,}" if result["nodes_failed"] else "-"]
-             for name, result in results.items() if "nodes_passed" in result]
-    return [["system / workload", "most nodes that passed", "fewest that failed"], *lines] if lines else []
 
 
 def target_table(rows: list[Row]) -> list[list[str]]:
@@ -90,8 +139,6 @@ def section(run: dict[str, Any], results: Results, rows: list[Row]) -> str:
 | once | leases, memory, groups and profiles |
 | reads | linearizable in etcd and Caucus; in ZooKeeper what the session's server has |"""
     summary, measurements = markdown(summary_table(rows)), markdown(measured_table(results))
-    if sizes := kubernetes_table(results):
-        measurements += f"\n\n{markdown(sizes)}"
     return f"{BEGIN}\n\n{how}\n\n### Summary\n\n{summary}\n\n### Measurements\n\n{measurements}\n\n{END}"
 
 
@@ -100,12 +147,12 @@ def profile_section(profiles: list[list[str]]) -> str:
     return f"{BEGIN}\n\n{markdown(profiles)}\n\n{END}"
 
 
-def write_section(path: pathlib.Path, text: str) -> None:
+def write_section(path: pathlib.Path, text: str, begin: str = BEGIN, end: str = END) -> None:
     """Replaces the generated part, or appends it to a file that has none."""
     old = path.read_text("utf-8") if path.exists() else TITLE
-    if BEGIN in old and END in old:
-        before, rest = old.split(BEGIN, 1)
-        new = before + text + rest.split(END, 1)[1]
+    if begin in old and end in old:
+        before, rest = old.split(begin, 1)
+        new = before + text + rest.split(end, 1)[1]
     else:
         new = old.rstrip("\n") + "\n\n" + text + "\n"
     path.write_text(new, "utf-8")

@@ -22,6 +22,8 @@ HOST = "127.0.0.1"
 START_TIMEOUT_S = 90
 STOP_TIMEOUT_S = 10
 PR_SET_PDEATHSIG = 1
+# Loaded before any fork: a child of a process with threads must not take the loader's lock.
+PRCTL = ctypes.CDLL(None).prctl
 
 
 class Failed(Exception):
@@ -53,7 +55,7 @@ def free_port_row(width: int) -> int:
 
 def die_with_parent() -> None:
     """In the child, before it becomes the server: even a killed comparison leaves nothing behind."""
-    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+    PRCTL(PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 def parents() -> dict[int, int]:
@@ -96,13 +98,13 @@ class System:
             process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT,
                 cwd=self.directory, env={**os.environ, **(environment or {})}, start_new_session=True,
-                preexec_fn=die_with_parent)  # noqa: PLW1509 - no threads run
+                preexec_fn=die_with_parent)  # noqa: PLW1509 - the function takes no lock
         self.processes.append(process)
         return log
 
-    def wait_until(self, ready: Callable[[], object], log: pathlib.Path) -> None:
+    def wait_until(self, ready: Callable[[], object], log: pathlib.Path, timeout_s: float = START_TIMEOUT_S) -> None:
         """Waits for a condition while the processes live."""
-        deadline = time.monotonic() + START_TIMEOUT_S
+        deadline = time.monotonic() + timeout_s
         while not ready():
             dead = [process for process in self.processes if process.poll() is not None]
             if dead or time.monotonic() > deadline:
@@ -219,12 +221,14 @@ class Caucus(System):
         self.tuned = tuned
         self.binary = binary
         self.groups = groups
+        self.settings: list[str] = []
 
     def start(self) -> None:
         first = free_port_row(self.PORT_STEP * (NODES + 1))
         groups = ["--groups", str(self.groups)] if self.groups else []
         threads = ["--set", f"node.threads={self.threads}"] if self.threads else []
         tuning = ["--set", "node.huge_pages=true"] if self.tuned else []
+        tuning += [word for setting in self.settings for word in ("--set", setting)]
         log = self.spawn("dev", [
             str(self.binary), "dev", "--nodes", str(NODES), *groups, *threads, *tuning,
             "--port", str(first), "--data-dir", str(self.directory / "nodes")])

@@ -1,8 +1,8 @@
 """What the comparison must show. Pure: results in, rows out.
 
 `results` maps `SYSTEM/WORKLOAD` to the JSON report of `caucus bench`, `caucus-64/idle` to what idle
-nodes use, `SYSTEM/memory` to the memory of a node, and `SYSTEM/kubernetes` to the result of the search
-for the largest cluster. A row whose results are missing is not measured, and neither reached nor missed.
+nodes use, and `SYSTEM/memory` to the memory of a node. A row whose results are missing is not measured,
+and neither reached nor missed.
 """
 
 import dataclasses
@@ -95,13 +95,6 @@ def large_rows(rate: Figure, p99: Figure) -> list[Row]:
     return table
 
 
-def kubernetes_rows(results: Results) -> list[Row]:
-    """The largest Kubernetes cluster, if this optional part has run."""
-    ours, theirs = (results.get(f"{system}/kubernetes", {}) for system in ("caucus-grpc", "etcd-grpc"))
-    value = ratio(ours.get("nodes_max"), theirs.get("nodes_max"))
-    return [Row("nodes of the largest Kubernetes cluster", value, 1.5, True, "{:.2f} ×")] if ours or theirs else []
-
-
 def scenario_rows(field: Callable[..., float | None]) -> list[Row]:
     """Watchers, waiters and leases, over gRPC."""
     ours, theirs = "caucus-grpc", "etcd-grpc"
@@ -153,7 +146,7 @@ def rows(results: Results) -> list[Row]:
     def times(what: str, over: str, under: str, bound: float) -> Row:
         return Row(what, ratio(rate(over), rate(under)), bound, True, "{:.2f} ×")
 
-    table = kubernetes_rows(results) + protocol_rows(rate, p99) + large_rows(rate, p99)
+    table = protocol_rows(rate, p99) + large_rows(rate, p99)
     table += scenario_rows(field)
     for name, words in (("at_rest", f"at rest, {MEMORY_GROUPS} groups"), ("full", "with 100,000 keys of 256 B")):
         sizes = (field(f"{system}/memory", f"rss_bytes_{name}") for system in ("caucus-grpc", "etcd-grpc"))

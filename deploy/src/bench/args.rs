@@ -96,7 +96,7 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u8).range(0..=100))]
     pub(super) mix: u8,
 
-    /// Puts in a request of the batch workload, or messages in one of the publish workload.
+    /// Puts in a request of the batch and pods workloads, or messages in one of the publish workload.
     #[arg(long, default_value_t = 100)]
     pub(super) batch_size: usize,
 
@@ -108,7 +108,7 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 16)]
     pub(super) writers: usize,
 
-    /// Options of the kubernetes workload.
+    /// Options of the kubernetes and pods workloads.
     #[command(flatten)]
     pub(super) kubernetes: kubernetes::Options,
 
@@ -159,6 +159,9 @@ pub(super) enum Workload {
     /// The open-loop load of a Kubernetes cluster of `--nodes`, over etcd's gRPC API. The exit code is 1 unless all
     /// latency objectives hold. The cluster's size determines the clients, keys, values and rates.
     Kubernetes,
+    /// One `--operation` on `--keys` pods below `PREFIX/pods/`, over etcd's gRPC API. Values compress about 4:1, and
+    /// `--rate` selects an open loop. An interrupt ends the run with a report. The exit code is 1 if a request failed.
+    Pods,
 }
 
 /// The system and the protocol under load.
@@ -193,7 +196,8 @@ impl Workload {
             | Workload::Watchers
             | Workload::Waiters
             | Workload::Leases
-            | Workload::Kubernetes => true,
+            | Workload::Kubernetes
+            | Workload::Pods => true,
             Workload::Put
             | Workload::Get
             | Workload::Mixed
@@ -238,6 +242,7 @@ impl Args {
             );
         }
         self.validate_kubernetes()?;
+        self.validate_pods()?;
         let counts = [
             self.clients,
             self.keys,
@@ -280,7 +285,11 @@ impl Args {
             Target::EtcdGrpc => 4 * self.endpoints.len(),
             Target::Caucus | Target::EtcdJson | Target::Zookeeper => self.clients,
         });
-        let connections = connections.clamp(1, self.clients);
+        // A client of the pods workload uses all connections in turn.
+        let connections = match self.workload == Workload::Pods {
+            true => connections.max(1),
+            false => connections.clamp(1, self.clients),
+        };
         self.connections = Some(connections);
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let threads = self.threads.unwrap_or(cores / 2);
@@ -311,6 +320,34 @@ impl Args {
             return refuse("the kubernetes workload requires etcd's gRPC API");
         }
         self.target = Target::EtcdGrpc;
+        Ok(())
+    }
+
+    /// Checks the options of the pods workload, which always uses gRPC.
+    fn validate_pods(&mut self) -> Result<(), Error> {
+        let refuse = |message: &str| Err(Error::Options(message.to_owned()));
+        let options = &self.kubernetes;
+        if (self.workload == Workload::Pods) != options.operation.is_some() {
+            return refuse("the pods workload requires --operation, and no other workload has it");
+        }
+        if options.watches > 0 && options.operation != Some(kubernetes::Operation::Update) {
+            return refuse("--watches applies only to --operation update");
+        }
+        let is_finite = options
+            .operation
+            .is_some_and(kubernetes::Operation::is_finite);
+        if options.first_key > 0 && (!is_finite || options.first_key >= self.keys) {
+            return refuse("--first-key applies only to fill and churn, and must be below --keys");
+        }
+        if is_finite && self.rate.is_some() {
+            return refuse("the operations fill and churn have no --rate");
+        }
+        if self.workload == Workload::Pods {
+            if matches!(self.target, Target::EtcdJson | Target::Zookeeper) {
+                return refuse("the pods workload requires etcd's gRPC API");
+            }
+            self.target = Target::EtcdGrpc;
+        }
         Ok(())
     }
 

@@ -19,6 +19,14 @@ pub(crate) enum Error {
     /// Not one request of the measured window was answered well.
     #[error("no request succeeded; first error: {0}")]
     NoAnswer(String),
+    /// Requests of the pods workload failed.
+    #[error("{count} failures; the first: {first}")]
+    Failures {
+        /// Their number.
+        count: u64,
+        /// The message of the first one.
+        first: String,
+    },
     /// The Kubernetes workload would damage existing data.
     #[error("the store holds keys {0}; use an empty store, or --force")]
     NotEmpty(String),

@@ -1,6 +1,6 @@
 //! `caucus bench`: a load generator.
 //!
-//! The Kubernetes workload is an open loop with a driver of its own. All other workloads are closed loops:
+//! The kubernetes and pods workloads have drivers of their own. All other workloads are closed loops:
 //! every logical client has exactly one request in flight and sends the next one when the answer is
 //! there. The same keys and values go to Caucus (HTTP and etcd's gRPC), to etcd (gRPC and JSON
 //! gateway) and to ZooKeeper, so that the numbers compare.
@@ -57,6 +57,14 @@ pub(crate) async fn run(args: Args) -> Result<(), Error> {
             true => Ok(()),
             false => Err(Error::Unmet(unmet)),
         };
+    }
+    if let Some(operation) = args.kubernetes.operation {
+        let report = kubernetes::drive_pods(Arc::clone(&args), operation).await?;
+        print(args.output, report.to_table(), report.to_json());
+        let count = report.errors;
+        return report
+            .first_error
+            .map_or(Ok(()), |first| Err(Error::Failures { count, first }));
     }
     let outcome = match args.workload.is_scenario() {
         true => scenario::drive(&args).await?,

@@ -78,7 +78,11 @@ impl<'a> Requests<'a> {
                 let values = (0..self.batch_size).map(|_| self.pair()).collect();
                 Request::Publish(self.client % self.topics, values)
             }
-            Workload::Watchers | Workload::Waiters | Workload::Leases | Workload::Kubernetes => {
+            Workload::Watchers
+            | Workload::Waiters
+            | Workload::Leases
+            | Workload::Kubernetes
+            | Workload::Pods => {
                 unreachable!("they aren't made of single requests")
             }
         }

@@ -1,4 +1,4 @@
-//! `caucus bench kubernetes` with a small cluster. Latencies depend on the machine, so only counts are asserted.
+//! `caucus bench kubernetes` and `caucus bench pods` with a small cluster. Latencies depend on the machine, so only counts are asserted.
 
 use caucus_tests::process::{run, run_at};
 use caucus_tests::{Cluster, Options, kv};
@@ -41,12 +41,54 @@ fn the_kubernetes_workload_measures_every_objective_and_protects_existing_keys()
 }
 
 #[test]
+fn the_pods_workload_counts_the_keys_of_each_operation() {
+    let cluster = Cluster::start(Options::nodes(1));
+    let bench = |operation: &str| {
+        let common = "--clients 1 --warmup 0 --duration 0 --page-size 7 -o json";
+        let line = format!("bench pods {common} --operation {operation}");
+        run_at(&cluster.endpoints(), line.as_str())
+    };
+    bench("update").fails(1, &["does not exist"]);
+    for (operation, keys_per_request, watches) in [
+        ("fill --keys 5 --batch-size 1", 1, 0),
+        ("fill --first-key 5 --keys 25 --batch-size 10", 10, 0),
+        ("churn --first-key 25 --keys 45 --batch-size 10", 10, 0),
+        ("count", 25, 0),
+        ("list", 25, 0),
+        ("first-page", 7, 0),
+        ("get --keys 25", 1, 0),
+        ("update --keys 25 --watches 3", 1, 3),
+    ] {
+        let finished = bench(operation);
+        assert_eq!(finished.code, Some(0), "{operation}: {finished:?}");
+        let report: Value = serde_json::from_str(&finished.stdout).expect("a report");
+        let count = |name: &str| report[name].as_u64().expect("a count");
+        assert!(count("requests") > 0, "{report}");
+        assert_eq!(
+            count("keys"),
+            count("requests") * keys_per_request,
+            "{report}"
+        );
+        assert_eq!(count("events"), count("keys") * watches, "{report}");
+    }
+    bench("fill --keys 1 --batch-size 1").fails(1, &["already exists"]);
+}
+
+#[test]
 fn invalid_kubernetes_options_fail_before_connecting() {
     for (options, message) in [
         ("kubernetes", "requires --nodes"),
         ("kubernetes --nodes 1 --rate 5", "no --rate"),
         ("kubernetes --nodes 1 --duration 0", "greater than 0"),
         ("kubernetes --nodes 1 --target zookeeper", "gRPC"),
+        ("pods", "requires --operation"),
+        ("put --operation get", "no other workload"),
+        (
+            "pods --operation get --watches 1",
+            "only to --operation update",
+        ),
+        ("pods --operation fill --first-key 10000", "below --keys"),
+        ("pods --operation fill --rate 5", "no --rate"),
         ("put --nodes 1", "only to the kubernetes workload"),
     ] {
         run(&format!("bench {options} --endpoints 127.0.0.1:1")).fails(1, &[message]);

@@ -1,9 +1,11 @@
 //! An API server's reads: consistent lists from its watch cache, and the lists that fill the cache at its start.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_etcd::etcdserverpb::RangeRequest;
 use futures::future::try_join_all;
+use tokio::task::{LocalSet, spawn_blocking};
 use tokio::time::Instant;
 
 use super::client::{Client, SETUP_TIMEOUT, revision_of, within};
@@ -74,7 +76,17 @@ pub(super) async fn start(run: &Run, due: Instant) -> Result<(), Failure> {
     let kinds = (0..KINDS).map(Kind).map(|kind| async move {
         let directory = kind.directory(run.prefix());
         let page_size = run.args.kubernetes.page_size;
-        let listed = within(due, LIST_TIMEOUT, list(client, &directory, page_size)).await;
+        let listed = match kind {
+            Kind::PODS => list_on_own_thread(&run.args, endpoint, &directory, due).await,
+            _ => {
+                within(
+                    due,
+                    LIST_TIMEOUT,
+                    list(|| client, &directory, page_size, drop),
+                )
+                .await
+            }
+        };
         if kind == Kind::PODS {
             match &listed {
                 Ok((_, count)) => {
@@ -91,19 +103,49 @@ pub(super) async fn start(run: &Run, due: Instant) -> Result<(), Failure> {
     futures::future::join_all(kinds).await.into_iter().collect()
 }
 
+/// Lists on another thread and connection. A page of pods has 100 MB, and receiving it on the thread of the load would
+/// add to the latency of every other request.
+async fn list_on_own_thread(
+    args: &Arc<Args>,
+    endpoint: &str,
+    directory: &str,
+    due: Instant,
+) -> Result<(i64, i64), Failure> {
+    let (args, endpoint, directory) = (Arc::clone(args), endpoint.to_owned(), directory.to_owned());
+    let listed = spawn_blocking(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let listed = within(due, LIST_TIMEOUT, async {
+            let client = Client::connect(&args, &endpoint).await?;
+            list(|| &client, &directory, args.kubernetes.page_size, drop).await
+        });
+        LocalSet::new().block_on(&runtime, listed)
+    });
+    listed.await.expect("a list does not panic")
+}
+
 /// Reads a directory in pages at one revision, and returns that revision and the number of keys.
-async fn list(client: &Client, directory: &str, page_size: u32) -> Result<(i64, i64), Failure> {
+///
+/// `client` chooses the connection for each page, and `on_page` receives its number of keys.
+pub(super) async fn list<'a>(
+    mut client: impl FnMut() -> &'a Client,
+    directory: &str,
+    page_size: u32,
+    on_page: impl Fn(usize),
+) -> Result<(i64, i64), Failure> {
     let mut request = RangeRequest {
         limit: page_size.into(),
         ..prefix_range(directory)
     };
     let (mut expected, mut received) = (None, 0);
     loop {
-        let page = client.range(&request).await?;
+        let page = client().range(&request).await?;
         if request.revision == 0 {
             request.revision = revision_of(page.header.as_ref())?;
         }
         let count = *expected.get_or_insert(page.count);
+        on_page(page.kvs.len());
         received += page.kvs.len() as i64;
         match page.kvs.last() {
             Some(last) if page.more => request.key = [&last.key[..], b"\0"].concat().into(),

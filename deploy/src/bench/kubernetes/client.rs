@@ -5,14 +5,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use caucus_etcd::etcdserverpb::{
-    CompactionRequest, CompactionResponse, Compare, LeaseGrantRequest, LeaseGrantResponse,
-    PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest,
-    TxnResponse,
+    CompactionRequest, CompactionResponse, Compare, DeleteRangeRequest, LeaseGrantRequest,
+    LeaseGrantResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
+    ResponseHeader, TxnRequest, TxnResponse,
 };
 use caucus_etcd::{OpRequest, OpResponse};
 use prost::Message;
 use tokio::time::{Instant, timeout_at};
 
+use super::model;
 use crate::bench::args::Args;
 use crate::bench::dial::Dial;
 use crate::bench::error::Failure;
@@ -91,23 +92,7 @@ impl Client {
         mod_revision: i64,
         change: OpRequest,
     ) -> Result<Outcome, Failure> {
-        let operation = |request| RequestOp {
-            request: Some(request),
-        };
-        let request = TxnRequest {
-            compare: vec![Compare {
-                result: CompareResult::Equal.into(),
-                target: CompareTarget::Mod.into(),
-                key: key.clone(),
-                target_union: Some(TargetUnion::ModRevision(mod_revision)),
-                ..Compare::default()
-            }],
-            success: vec![operation(change)],
-            failure: vec![operation(OpRequest::RequestRange(RangeRequest {
-                key,
-                ..RangeRequest::default()
-            }))],
-        };
+        let request = conditional(key, CompareResult::Equal, mod_revision, change);
         let mut response: TxnResponse = self.call("/etcdserverpb.KV/Txn", &request).await?;
         if response.succeeded {
             return revision_of(response.header.as_ref()).map(Outcome::Applied);
@@ -118,6 +103,33 @@ impl Client {
         };
         let current = read.kvs.first().map_or(0, |found| found.mod_revision);
         Ok(Outcome::Conflict(current))
+    }
+
+    /// Replaces the value of an existing key. The server does the work of [`Client::write`], but the client needs no revision.
+    pub(super) async fn overwrite(&self, key: Bytes, bytes: usize) -> Result<(), Failure> {
+        let request = conditional(key.clone(), CompareResult::Greater, 0, put(&key, bytes, 0));
+        let response: TxnResponse = self.call("/etcdserverpb.KV/Txn", &request).await?;
+        match response.succeeded {
+            true => Ok(()),
+            false => Err(Failure::Refused(format!(
+                "{} does not exist; run --operation fill first",
+                String::from_utf8_lossy(&key)
+            ))),
+        }
+    }
+
+    /// Applies the changes unconditionally in one transaction, and returns its revision.
+    pub(super) async fn batch(
+        &self,
+        changes: impl Iterator<Item = OpRequest>,
+    ) -> Result<i64, Failure> {
+        let request = TxnRequest {
+            success: changes.map(operation).collect(),
+            ..TxnRequest::default()
+        };
+        let response = self.call("/etcdserverpb.KV/Txn", &request);
+        let response: TxnResponse = within(Instant::now(), SETUP_TIMEOUT, response).await?;
+        revision_of(response.header.as_ref())
     }
 
     /// Grants a lease for events.
@@ -140,6 +152,47 @@ impl Client {
         let _: CompactionResponse = self.call("/etcdserverpb.KV/Compact", &request).await?;
         Ok(())
     }
+}
+
+fn operation(request: OpRequest) -> RequestOp {
+    RequestOp {
+        request: Some(request),
+    }
+}
+
+/// A transaction that applies `change` if the comparison of the key's `mod_revision` holds, and reads the key otherwise.
+fn conditional(key: Bytes, result: CompareResult, revision: i64, change: OpRequest) -> TxnRequest {
+    TxnRequest {
+        compare: vec![Compare {
+            result: result.into(),
+            target: CompareTarget::Mod.into(),
+            key: key.clone(),
+            target_union: Some(TargetUnion::ModRevision(revision)),
+            ..Compare::default()
+        }],
+        success: vec![operation(change)],
+        failure: vec![operation(OpRequest::RequestRange(RangeRequest {
+            key,
+            ..RangeRequest::default()
+        }))],
+    }
+}
+
+/// A put of a new value of this length.
+pub(super) fn put(key: &Bytes, bytes: usize, lease: i64) -> OpRequest {
+    OpRequest::RequestPut(PutRequest {
+        key: key.clone(),
+        value: model::value(bytes),
+        lease,
+        ..PutRequest::default()
+    })
+}
+
+pub(super) fn delete(key: &Bytes) -> OpRequest {
+    OpRequest::RequestDeleteRange(DeleteRangeRequest {
+        key: key.clone(),
+        ..DeleteRangeRequest::default()
+    })
 }
 
 pub(super) fn revision_of(header: Option<&ResponseHeader>) -> Result<i64, Failure> {

@@ -9,11 +9,13 @@ mod api_server;
 mod client;
 mod model;
 mod options;
+mod pods;
 mod report;
 mod run;
 mod schedule;
 mod watches;
 mod writes;
 
-pub(super) use options::Options;
+pub(super) use options::{Operation, Options};
+pub(super) use pods::drive as drive_pods;
 pub(super) use run::drive;

@@ -1,6 +1,8 @@
-//! The options that only the Kubernetes workload has.
+//! The options of the kubernetes and pods workloads.
 
 use std::time::Duration;
+
+use serde::Serialize;
 
 use crate::bench::args::parse_duration;
 
@@ -12,7 +14,7 @@ pub(in crate::bench) struct Options {
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=200_000))]
     pub(in crate::bench) nodes: Option<u32>,
 
-    /// Keys per page when the kubernetes workload lists a kind.
+    /// Keys per page in the lists of the kubernetes and pods workloads.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) page_size: u32,
 
@@ -25,4 +27,43 @@ pub(in crate::bench) struct Options {
     /// The workload overwrites and deletes keys below --key-prefix, and its compactions discard the history of all keys.
     #[arg(long)]
     pub(in crate::bench) force: bool,
+
+    /// The operation of the pods workload, which requires it.
+    #[arg(long, value_enum)]
+    pub(in crate::bench) operation: Option<Operation>,
+
+    /// Index of the first key that the operations fill and churn write; the last one is --keys minus 1.
+    #[arg(long, default_value_t = 0)]
+    pub(in crate::bench) first_key: usize,
+
+    /// Watches with previous values that receive the events of the operation update.
+    #[arg(long, default_value_t = 0)]
+    pub(in crate::bench) watches: usize,
+}
+
+/// What the pods workload measures.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(in crate::bench) enum Operation {
+    /// Write each key once, `--batch-size` per transaction. With 1, each write is a conditional create.
+    Fill,
+    /// Create and delete each key once, `--batch-size` per transaction.
+    Churn,
+    /// Read a random key.
+    Get,
+    /// Overwrite a random key in a transaction that compares its revision.
+    Update,
+    /// Read the first page of `--page-size` keys, with the count of all keys.
+    FirstPage,
+    /// Count all keys.
+    Count,
+    /// Read all keys in pages of `--page-size` at one revision.
+    List,
+}
+
+impl Operation {
+    /// Whether it ends after the last key instead of after `--duration`.
+    pub(in crate::bench) fn is_finite(self) -> bool {
+        matches!(self, Operation::Fill | Operation::Churn)
+    }
 }

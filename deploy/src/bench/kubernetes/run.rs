@@ -75,7 +75,7 @@ pub(in crate::bench) async fn drive(args: Arc<Args>, nodes: u32) -> Result<Repor
     LocalSet::new().run_until(phases).await
 }
 
-fn unprepared(endpoint: &str, failure: &Failure) -> Error {
+pub(super) fn unprepared(endpoint: &str, failure: &Failure) -> Error {
     Error::Prepare {
         endpoint: endpoint.to_owned(),
         cause: failure.message().to_owned(),

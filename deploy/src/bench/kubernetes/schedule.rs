@@ -80,6 +80,10 @@ impl Schedule {
         self.ended.cancel();
     }
 
+    pub(super) fn has_ended(&self) -> bool {
+        self.end.get().is_some()
+    }
+
     /// Waits until `due`; false if the load ends before it.
     pub(super) async fn reaches(&self, due: Instant) -> bool {
         self.ended.run_until_cancelled(sleep_until(due)).await;

@@ -25,7 +25,7 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// One watch on a stream of its own.
 pub(super) struct Watch {
     requests: RefCell<Outgoing>,
-    /// The revision of the last event or progress notification.
+    /// The highest revision of an event or progress notification.
     reached: watch::Sender<i64>,
 }
 
@@ -74,24 +74,23 @@ impl Watch {
                 None => revision_of(response.header.as_ref()).ok(),
             };
             if let Some(revision) = revision {
-                self.reached.send_replace(revision);
+                self.reached
+                    .send_modify(|reached| *reached = revision.max(*reached));
             }
         }
     }
 
-    /// Sends progress requests until a new response shows that the watch has reached `revision`.
+    /// Sends progress requests until the watch has reached `revision`. Like an API server, it sends none if the watch is
+    /// already there.
     pub(super) async fn reach(&self, revision: i64) -> Result<(), Failure> {
         let progress = request(RequestUnion::ProgressRequest(WatchProgressRequest {}));
         let mut reached = self.reached.subscribe();
-        loop {
+        while *reached.borrow() < revision {
             self.requests.borrow_mut().send(&progress)?;
-            let confirmed = async {
-                while reached.changed().await.is_ok() && *reached.borrow_and_update() < revision {}
-            };
-            if timeout(PROGRESS_INTERVAL, confirmed).await.is_ok() {
-                return Ok(());
-            }
+            let confirmed = reached.wait_for(|&reached| reached >= revision);
+            _ = timeout(PROGRESS_INTERVAL, confirmed).await;
         }
+        Ok(())
     }
 }
 

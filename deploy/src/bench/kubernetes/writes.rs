@@ -2,20 +2,21 @@
 
 use bytes::Bytes;
 use caucus_etcd::OpRequest;
-use caucus_etcd::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use futures::{StreamExt as _, TryStreamExt as _};
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::api_server::ApiServer;
-use super::client::{Client, Outcome, within};
+use super::client::{Client, Outcome, delete, put, within};
 use super::model::{self, BUSY_KINDS, KINDS, Kind, Model};
 use super::run::Run;
 use crate::bench::error::Failure;
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-const PRELOAD_CONCURRENCY: usize = 64;
+const PRELOAD_CONCURRENCY: usize = 6;
+/// Objects per transaction of the preload. The largest objects stay below etcd's request limit of 1.5 MiB.
+const PRELOAD_BATCH: usize = 64;
 const EVENTS_PER_LEASE: usize = 1_000;
 
 /// The last known state of an object.
@@ -43,16 +44,21 @@ impl Objects {
         model: &Model,
     ) -> Result<Objects, Failure> {
         let load = |kind: Kind, count: usize, bytes: usize| {
-            let puts = (0..count).map(move |index| async move {
-                let client = &servers[index % servers.len()].client;
-                let key = kind.key(prefix, index, 0);
-                Ok::<_, Failure>(Mutex::new(Object {
-                    generation: 0,
-                    mod_revision: client.put(key, model::value(bytes)).await?,
-                }))
+            let batches = (0..count.div_ceil(PRELOAD_BATCH)).map(move |batch| async move {
+                let client = &servers[batch % servers.len()].client;
+                let indexes = batch * PRELOAD_BATCH..count.min((batch + 1) * PRELOAD_BATCH);
+                let create = |index| put(&kind.key(prefix, index, 0), bytes, 0);
+                let mod_revision = client.batch(indexes.clone().map(create)).await?;
+                let object = |_| {
+                    Mutex::new(Object {
+                        generation: 0,
+                        mod_revision,
+                    })
+                };
+                Ok::<_, Failure>(indexes.map(object).collect::<Vec<_>>())
             });
-            let puts = futures::stream::iter(puts).buffered(PRELOAD_CONCURRENCY);
-            puts.try_collect::<Vec<_>>()
+            let batches = futures::stream::iter(batches).buffered(PRELOAD_CONCURRENCY);
+            batches.try_concat()
         };
         let quiet = (BUSY_KINDS..KINDS)
             .map(|kind| load(Kind(kind), model::QUIET_OBJECTS, model::QUIET_BYTES));
@@ -109,11 +115,7 @@ impl Write<'_> {
         match bytes {
             Some(bytes) => self.send(&key, &mut object, put(&key, bytes, 0)).await,
             None => {
-                let delete = OpRequest::RequestDeleteRange(DeleteRangeRequest {
-                    key: key.clone(),
-                    ..DeleteRangeRequest::default()
-                });
-                self.send(&key, &mut object, delete).await?;
+                self.send(&key, &mut object, delete(&key)).await?;
                 // The revision of the deletion makes the next name unique, also across runs.
                 object.generation = std::mem::take(&mut object.mod_revision);
                 Ok(())
@@ -151,13 +153,4 @@ impl Write<'_> {
             }
         }
     }
-}
-
-fn put(key: &Bytes, bytes: usize, lease: i64) -> OpRequest {
-    OpRequest::RequestPut(PutRequest {
-        key: key.clone(),
-        value: model::value(bytes),
-        lease,
-        ..PutRequest::default()
-    })
 }

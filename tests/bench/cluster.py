@@ -1,0 +1,114 @@
+"""A Caucus cluster of separate server processes, which a measurement can kill, restart and extend."""
+
+import json
+import os
+import pathlib
+import re
+import subprocess
+import time
+import urllib.request
+from collections.abc import Sequence
+from typing import Any
+
+from machine import peak_rss_bytes
+from systems import HOST, NODES, Failed, System, fetch, free_ports
+
+COMMAND_TIMEOUT_S = 1800
+REQUEST_TIMEOUT_S = 60
+
+
+class Cluster(System):
+    """Three nodes that move no data by themselves. By default they divide the machine's memory."""
+
+    def __init__(self, name: str, directory: pathlib.Path, binary: pathlib.Path, settings: Sequence[str] = ()) -> None:
+        super().__init__(name, directory)
+        self.binary = binary
+        memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+        chosen = {"balance.auto": "false", "node.memory_bytes": str(memory // NODES)}
+        chosen |= dict(setting.split("=", 1) for setting in settings)
+        self.settings = [word for key, value in chosen.items() for word in ("--set", f"{key}={value}")]
+        self.peers: list[str] = []
+        self.nodes: dict[int, subprocess.Popen[bytes]] = {}
+        self.killed_rss_bytes_max = 0
+
+    def start(self) -> None:
+        addresses = [f"{HOST}:{port}" for port in free_ports(2 * NODES)]
+        self.endpoints, self.peers = addresses[:NODES], addresses[NODES:]
+        founders = ", ".join(f'{{ id = {node}, peer = "{peer}" }}' for node, peer in enumerate(self.peers, 1))
+        self.directory.mkdir(parents=True)
+        for node, (client, peer) in enumerate(zip(self.endpoints, self.peers, strict=True), 1):
+            (self.directory / f"n{node}.toml").write_text(
+                f'[node]\nid = {node}\ndata_dir = "n{node}"\n[listen]\nclient = "{client}"\npeer = "{peer}"\n'
+                f"[cluster]\ninitial_placement = [{founders}]\n")
+            self.launch(node)
+        for node in self.nodes:
+            self.await_ready(node, self.endpoints[node - 1])
+
+    def launch(self, node: int) -> None:
+        self.spawn(f"n{node}", [str(self.binary), "server", "--config", f"n{node}.toml", *self.settings])
+        self.nodes[node] = self.processes[-1]
+
+    def await_ready(self, node: int, endpoint: str) -> None:
+        self.wait_until(lambda: fetch(f"http://{endpoint}/readyz"), self.directory / f"n{node}.log")
+
+    def kill(self, node: int) -> None:
+        self.killed_rss_bytes_max = self.rss_bytes_max()
+        process = self.nodes.pop(node)
+        process.kill()
+        process.wait()
+        self.processes.remove(process)
+
+    def restart(self, node: int) -> float:
+        """Starts a killed node, and returns the seconds until it is ready."""
+        begin = time.monotonic()
+        self.launch(node)
+        self.await_ready(node, self.endpoints[node - 1])
+        return time.monotonic() - begin
+
+    def join(self) -> int:
+        """Adds an empty node that receives no client requests, and returns its number."""
+        node = len(self.nodes) + 1
+        client, peer = (f"{HOST}:{port}" for port in free_ports(2))
+        self.spawn(f"n{node}", [str(self.binary), "join", "--seed", self.peers[0], "--data-dir", f"n{node}",
+                                "--listen-client", client, "--listen-peer", peer, *self.settings])
+        self.nodes[node] = self.processes[-1]
+        self.await_ready(node, client)
+        return node
+
+    def rss_bytes_max(self) -> int:
+        """The peak of the largest node, including killed processes."""
+        return max(self.killed_rss_bytes_max, *map(peak_rss_bytes, self.pids()))
+
+    def command(self, *arguments: object) -> None:
+        """Runs a command of the command line against this cluster."""
+        command = [str(self.binary), *map(str, arguments), "--timeout", str(REQUEST_TIMEOUT_S),
+                   "--endpoints", ",".join(f"http://{endpoint}" for endpoint in self.endpoints)]
+        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True,
+                              timeout=COMMAND_TIMEOUT_S, check=False)
+        if done.returncode:
+            raise Failed(f"`{' '.join(command)}` exited with {done.returncode}: {done.stderr.strip()[-500:]}")
+
+    def request(self, path: str, body: object = None) -> Any:
+        """A GET, or a POST if there is a body; both bodies are JSON."""
+        data = None if body is None else json.dumps(body).encode()
+        with urllib.request.urlopen(f"http://{self.endpoints[0]}{path}", data, REQUEST_TIMEOUT_S) as response:
+            return json.load(response)
+
+    def metric(self, name: str) -> float:
+        """The sum over all nodes of a metric without labels."""
+        texts = "".join(fetch(f"http://{endpoint}/metrics") for endpoint in self.endpoints)
+        return sum(map(float, re.findall(rf"^{name} (\S+)$", texts, re.MULTILINE)))
+
+    def revision(self) -> int:
+        return int(self.request("/v3/kv/range", {"key": "AA=="})["header"]["revision"])
+
+    def compact(self) -> None:
+        """Discards all history."""
+        self.command("compact", self.revision())
+
+
+def setting(text: str) -> str:
+    """The type of the option `--set`."""
+    if "=" not in text:
+        raise ValueError(text)
+    return text

@@ -1,0 +1,263 @@
+"""The part `large` of `compare`: the pods of Kubernetes' largest cluster, in Caucus and in etcd."""
+
+import argparse
+import contextlib
+import dataclasses
+import functools
+import json
+import pathlib
+import shutil
+import statistics
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+
+import machine
+import pods
+from cluster import Cluster
+from pods import Store, latency_ms
+from report import Figure
+from systems import NODES, Etcd, Failed
+from targets import MEBIBYTE, Measurement, Results
+
+PODS = 150_000
+# Both systems run these phases, in turns. The fill always runs.
+SHARED_PHASES = ["page", "list", "update"]
+PHASES = [*SHARED_PHASES, "overload", "age", "move", "backup", "rebuild", "restore", "reclaim"]
+WRITES_PER_S = 500
+LISTERS = 8
+# The next three are for `PODS`, and scale with `--pods`.
+DELETED_KEYS = 200_000
+OVERWRITTEN_BYTES = 500_000_000
+LOAD_S = 10
+RECLAIM_S = 60
+
+
+class Large:
+    """The phases. Each stores its result under `large/SYSTEM/PHASE` as soon as it ends."""
+
+    def __init__(self, options: argparse.Namespace, directory: pathlib.Path, binary: pathlib.Path,
+                 keep: Callable[[str, Measurement], None]) -> None:
+        self.options = options
+        self.directory = directory
+        self.binary = binary
+        self.keep = keep
+        self.scale: float = min(1, options.pods / PODS)
+        self.load_s = max(1, round(LOAD_S * self.scale))
+        self.backups = directory / "backup"
+        self.cluster = Cluster("caucus", directory, binary, options.set)
+        self.store = Store(binary, self.cluster, options.pods)
+
+    def run(self, etcd: pathlib.Path | None) -> None:
+        with contextlib.ExitStack() as caucus_running:
+            with contextlib.ExitStack() as etcd_running:
+                stores = []
+                if etcd:
+                    system = Etcd("etcd", self.directory, etcd, quota_bytes=Etcd.LARGE_QUOTA_BYTES)
+                    stores.append(Store(self.binary, etcd_running.enter_context(system), self.options.pods))
+                if "caucus" in self.options.only:
+                    caucus_running.enter_context(self.cluster)
+                    stores.append(self.store)
+                stores = [store for store in stores if self.phase(store.system.name, "fill", store)]
+                for name in self.selected(SHARED_PHASES):
+                    for store in stores:
+                        self.phase(store.system.name, name, store)
+            shutil.rmtree(self.directory / "etcd", ignore_errors=True)
+            if self.store in stores:
+                for name in self.selected(["overload", "age", "move", "backup", "rebuild"]):
+                    self.phase("caucus", name)
+        shutil.rmtree(self.cluster.directory, ignore_errors=True)
+        if "caucus" in self.options.only:
+            for name in self.selected(["restore", "reclaim"]):
+                self.phase("caucus", name)
+        shutil.rmtree(self.backups, ignore_errors=True)
+
+    def selected(self, names: list[str]) -> list[str]:
+        return [name for name in names if name in self.options.phases]
+
+    def phase(self, system: str, name: str, *arguments: Store) -> bool:
+        """Whether the phase succeeded."""
+        label = f"large/{system}/{name}"
+        measured = pods.attempt(label, functools.partial(getattr(self, f"measure_{name}"), *arguments))
+        self.keep(label, measured)
+        return "error" not in measured
+
+    def measure_fill(self, store: Store) -> Measurement:
+        """One conditional create per request. The bytes include the flushes and compactions that follow."""
+        before = machine.written_bytes(store.system)
+        measured = store.run("fill", batch_size=1, clients=64)
+        machine.settle(store.system)
+        written = machine.written_bytes(store.system) - before
+        return {"creates_per_s": store.count / measured["duration_s"], "kib_per_create": written / store.count / NODES / 1024,
+                "disk_mib": machine.disk_bytes(store.system) / MEBIBYTE}
+
+    def measure_page(self, store: Store) -> Measurement:
+        """Each request follows a write, so that no server can reuse the count of an unchanged store."""
+        def median_ms(operation: str, page_keys: int) -> float:
+            samples = []
+            for endpoint in 3 * store.system.endpoints:
+                store.run("update")
+                samples.append(latency_ms(store.run(operation, page_size=page_keys, endpoints=endpoint), "max"))
+            return statistics.median(samples)
+
+        return {"first_key_ms": median_ms("first-page", 1), "first_page_ms": median_ms("first-page", pods.PAGE_KEYS),
+                "count_ms": median_ms("count", 1)}
+
+    def measure_list(self, store: Store) -> Measurement:
+        return {"seconds": store.list_s()}
+
+    def measure_update(self, store: Store) -> Measurement:
+        measured = store.run("update", clients=64, watches=3, duration=self.load_s)
+        machine.settle(store.system)
+        return {"updates_per_s": measured["requests"] / measured["duration_s"], "p99_ms": latency_ms(measured, "p99"),
+                "rss_mib_max": max(map(machine.peak_rss_bytes, store.system.pids())) / MEBIBYTE}
+
+    def measure_overload(self) -> Measurement:
+        def writes() -> Measurement:
+            with self.store.background("update", rate=WRITES_PER_S, clients=3) as measured:
+                time.sleep(self.load_s)
+            return measured
+
+        alone = writes()
+        with self.store.background("list", clients=LISTERS) as lists:
+            beside = writes()
+        return {"p99_ms_alone": latency_ms(alone, "p99"), "p99_ms": latency_ms(beside, "p99"),
+                "failed_writes": alone["errors"] + beside["errors"], "failed_lists": lists["errors"],
+                "listed_keys_per_s": lists["keys"] / lists["duration_s"]}
+
+    def measure_age(self) -> Measurement:
+        """The three directories share a vnode. The live key of the aged one sorts after its deleted keys."""
+        aged, busy, new = (Store(self.binary, self.cluster, 1, f"{pods.PREFIX}/queues/{name}", 16)
+                           for name in ("aged", "busy", "new"))
+        deleted = round(DELETED_KEYS * self.scale)
+        aged.run("churn", keys=deleted, batch_size=pods.BATCH_KEYS, clients=6)
+        live = int("9" * 9)
+        for directory in (aged, new):
+            directory.run("fill", first_key=live, keys=live + 1)
+        busy.fill()
+
+        def compare(state: str) -> Measurement:
+            turns = [(aged.median_ms("list", 0.2), new.median_ms("list", 0.2)) for _ in range(3)]
+            aged_ms, new_ms = map(statistics.median, zip(*turns, strict=True))
+            return {f"{state}_ms": aged_ms, f"{state}_ms_new": new_ms}
+
+        def compare_idle_and_busy(state: str) -> Measurement:
+            machine.settle(self.cluster)
+            idle = compare(state)
+            with busy.background("update", rate=WRITES_PER_S, clients=3):
+                return idle | compare(f"{state}_busy")
+
+        measured = compare_idle_and_busy("uncompacted")
+        self.cluster.compact()
+        return measured | compare_idle_and_busy("compacted")
+
+    def discard_history(self) -> None:
+        """A transfer is credited with the current values only, so it must not have to copy earlier phases' history."""
+        self.store.run("update")
+        self.cluster.compact()
+        machine.settle(self.cluster)
+
+    def measure_move(self) -> Measurement:
+        self.discard_history()
+        return pods.move(self.cluster, self.store)
+
+    def measure_backup(self) -> Measurement:
+        self.discard_history()
+        return pods.backup(self.cluster, self.store, self.backups)
+
+    def measure_rebuild(self) -> Measurement:
+        """A follower's replica of the pods' group is rebuilt on a new node."""
+        self.discard_history()
+        node, home = self.cluster.join(), pods.home(self.cluster)
+        arguments = ("group", "move-replica", home["group"], "--from", home["leader"] % NODES + 1, "--to", node, "--wait")
+        return self.store.beside_writes(lambda: self.cluster.command(*arguments))
+
+    @contextlib.contextmanager
+    def new_cluster(self, name: str) -> Iterator[Cluster]:
+        cluster = Cluster(name, self.directory, self.binary, self.options.set)
+        try:
+            with cluster:
+                yield cluster
+        finally:
+            shutil.rmtree(cluster.directory, ignore_errors=True)
+
+    def measure_restore(self) -> Measurement:
+        with self.new_cluster("restored") as cluster:
+            store = dataclasses.replace(self.store, system=cluster)
+            measured = store.timed(lambda: cluster.command("restore", self.backups))
+            store.list_s()
+            return measured
+
+    def measure_reclaim(self) -> Measurement:
+        """Incompressible overwrites of 100 keys, then a compaction beside small writes."""
+        with self.new_cluster("reclaim") as cluster:
+            small = Store(self.binary, cluster, 100, value_bytes=256)
+            small.fill()
+            empty, overwritten = machine.disk_bytes(cluster), 0
+            while overwritten < OVERWRITTEN_BYTES * self.scale:
+                overwritten += self.overwrite(cluster)
+            machine.settle(cluster)
+            full = machine.disk_bytes(cluster)
+            with small.background("update", rate=pods.BACKGROUND_WRITES_PER_S, clients=3) as writes:
+                deadline = time.monotonic() + RECLAIM_S * self.scale
+                cluster.compact()
+                time.sleep(max(0, deadline - time.monotonic()))
+                remaining = machine.disk_bytes(cluster)
+        return {"grown_mib": (full - empty) / MEBIBYTE, "returned_mib": (full - remaining) / MEBIBYTE,
+                "slowest_write_ms": latency_ms(writes, "max"), "failed_writes": writes["errors"]}
+
+    def overwrite(self, cluster: Cluster) -> int:
+        """Overwrites for a second, and returns the bytes."""
+        command = [str(self.binary), "bench", "put", "--target", "etcd-grpc", "--endpoints", ",".join(cluster.endpoints),
+                   "--keys", "100", "--directories", "1", "--value-size", str(pods.POD_BYTES), "--clients", "32",
+                   "--skip-preload", "--warmup", "0", "--duration", "1", "--output", "json"]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
+        if done.returncode:
+            raise Failed(f"overwrites: {done.stderr.strip()}")
+        return int(json.loads(done.stdout)["operations"]) * pods.POD_BYTES
+
+
+def figures(results: Results) -> list[Figure]:
+    """The rows of the phases that have run."""
+    table = []
+
+    def value(phase: str, name: str, system: str = "caucus") -> float | None:
+        return results.get(f"large/{system}/{phase}", {}).get(name)
+
+    def add(phase: str, figure: Figure) -> None:
+        if any(f"large/{system}/{phase}" in results for system in ("caucus", "etcd")):
+            table.append(figure)
+
+    def to_etcd(what: str, phase: str, name: str, unit: str, bound: str = "") -> None:
+        add(phase, Figure(f"{what}, to etcd", unit, value(phase, name), bound, True, value(phase, name, "etcd")))
+
+    def alone(what: str, phase: str, name: str, unit: str, bound: str = "") -> None:
+        add(phase, Figure(what, unit, value(phase, name), bound))
+
+    def to_own(what: str, phase: str, name: str, baseline: str, unit: str, bound: str) -> None:
+        add(phase, Figure(what, unit, value(phase, name), bound, True, value(phase, baseline)))
+
+    to_etcd("first page of one pod", "page", "first_key_ms", "ms", "≤ 2")
+    to_etcd(f"first page of {pods.PAGE_KEYS} pods", "page", "first_page_ms", "ms", "≤ 2")
+    to_etcd("`count_only`", "page", "count_ms", "ms", "≤ 2")
+    to_etcd(f"all pods in pages of {pods.PAGE_KEYS}", "list", "seconds", "s", "≤ 0.7")
+    to_own(f"p99 of writes while {LISTERS} clients list, to p99 without", "overload", "p99_ms", "p99_ms_alone", "ms", "≤ 3")
+    alone("failed writes meanwhile", "overload", "failed_writes", "", "≤ 0")
+    alone("failed lists meanwhile", "overload", "failed_lists", "", "≤ 0")
+    alone("pods listed meanwhile", "overload", "listed_keys_per_s", "/s")
+    for state in ("uncompacted", "uncompacted_busy", "compacted", "compacted_busy"):
+        words = state.replace("_busy", ", beside writes")
+        to_own(f"aged directory to a new one, {words}", "age", f"{state}_ms", f"{state}_ms_new", "ms", "≤ 2")
+    to_etcd("creates", "fill", "creates_per_s", "/s")
+    to_etcd("disk writes per create and node", "fill", "kib_per_create", "KiB", "≤ 1")
+    to_etcd("disk space of a node after the fill", "fill", "disk_mib", "MiB")
+    to_etcd("pod updates with three watches", "update", "updates_per_s", "/s", "≥ 1.5")
+    to_etcd("peak RSS of a node after the updates", "update", "rss_mib_max", "MiB")
+    for what, phase in (("vnode move", "move"), ("replica rebuild", "rebuild"), ("restore", "restore")):
+        alone(what, phase, "mb_per_s", "MB/s", "≥ 40")
+    alone("backup", "backup", "mb_per_s", "MB/s")
+    to_own("disk space returned after compaction, to the growth", "reclaim", "returned_mib", "grown_mib", "MiB", "≥ 0.75")
+    for what, phase in (("move", "move"), ("backup", "backup"), ("rebuild", "rebuild"), ("compaction", "reclaim")):
+        alone(f"slowest write beside the {what}", phase, "slowest_write_ms", "ms", "≤ 500")
+        alone(f"failed writes beside the {what}", phase, "failed_writes", "", "≤ 0")
+    return table
