@@ -3,13 +3,13 @@
 //! Off unless one of its limits is set, as in etcd. One node acts, the one that leads the placement group;
 //! the others follow, so that whoever leads next knows how old revisions are.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use caucus_ring::{NodeId, Revision};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
+use crate::timeline::{AgeLookup, Timeline};
 use crate::{Reason, Router};
 
 /// Between two looks, and between two samples of the age.
@@ -42,42 +42,20 @@ impl Retention {
         };
         turn.clamp(TURN_MIN, TURN_MAX)
     }
-}
 
-/// The revisions of the time that is kept, oldest first.
-#[derive(Debug)]
-struct Past {
-    keeps: Retention,
-    samples: VecDeque<(Instant, Revision)>,
-}
-
-impl Past {
-    /// Notes the newest revision; up to where may be compacted.
-    fn due(&mut self, now: Instant, newest: Revision) -> Option<Revision> {
-        let by_count = match self.keeps.revisions {
-            0 => None,
-            keep => Some(Revision(newest.0.saturating_sub(keep))),
-        };
-        let by_age = match self.keeps.age.is_zero() {
-            true => None,
-            false => Some(self.older_than(now, newest)),
-        };
-        let due = match (by_count, by_age) {
-            (Some(one), Some(other)) => one.min(other),
-            (one, other) => one.or(other)?,
-        };
-        Some(due).filter(|due| due.0 > 0)
-    }
-
-    /// The newest revision that is older than what is kept; 0 if none is known to be.
-    fn older_than(&mut self, now: Instant, newest: Revision) -> Revision {
-        self.samples.push_back((now, newest));
-        let is_old = |sample: &(Instant, Revision)| now - sample.0 >= self.keeps.age;
-        while self.samples.get(1).is_some_and(is_old) {
-            self.samples.pop_front();
-        }
-        let oldest = self.samples.front().filter(|sample| is_old(sample));
-        oldest.map_or(Revision(0), |(_, revision)| *revision)
+    /// Records the newest revision, and returns the revision up to which history may be compacted.
+    fn due(&self, timeline: &Timeline, now: Instant, newest: Revision) -> Option<Revision> {
+        let by_count =
+            (self.revisions > 0).then(|| Revision(newest.0.saturating_sub(self.revisions)));
+        let by_age = (!self.age.is_zero()).then(|| {
+            timeline.record(now, newest);
+            match timeline.lookup(now, self.age) {
+                AgeLookup::Found { revision, .. } => revision,
+                AgeLookup::Unknown { .. } => Revision(0),
+            }
+        });
+        let due = by_count.into_iter().chain(by_age).min();
+        due.filter(|due| due.0 > 0)
     }
 }
 
@@ -88,10 +66,6 @@ impl Router {
     }
 
     async fn compact_all(self, keeps: Retention, own: NodeId) {
-        let mut past = Past {
-            keeps,
-            samples: VecDeque::new(),
-        };
         let mut done = Revision(0);
         loop {
             sleep(keeps.turn()).await;
@@ -99,7 +73,7 @@ impl Router {
             let Ok(newest) = self.granted(deadline).await else {
                 continue;
             };
-            let due = past.due(Instant::now(), newest);
+            let due = keeps.due(&self.shared.granted.timeline, Instant::now(), newest);
             let Some(due) = due.filter(|due| *due > done) else {
                 continue;
             };
@@ -124,44 +98,39 @@ impl Router {
 mod tests {
     use super::*;
 
-    fn past(revisions: u64, age: u64) -> Past {
-        Past {
-            keeps: Retention {
-                revisions,
-                age: Duration::from_secs(age),
-            },
-            samples: VecDeque::new(),
-        }
+    /// [`Retention::due`] on a timeline of its own.
+    fn retention(revisions: u64, age: u64) -> impl Fn(Instant, Revision) -> Option<Revision> {
+        let (age, timeline) = (Duration::from_secs(age), Timeline::default());
+        move |now, newest| Retention { revisions, age }.due(&timeline, now, newest)
     }
 
     #[test]
     fn by_count() {
         let now = Instant::now();
-        let mut past = past(100, 0);
-        assert_eq!(past.due(now, Revision(100)), None);
-        assert_eq!(past.due(now, Revision(150)), Some(Revision(50)));
+        let due = retention(100, 0);
+        assert_eq!(due(now, Revision(100)), None);
+        assert_eq!(due(now, Revision(150)), Some(Revision(50)));
     }
 
     #[test]
     fn by_age_what_is_known_to_be_old_goes() {
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
-        let mut past = past(0, 60);
-        assert_eq!(past.due(at(0), Revision(10)), None);
-        assert_eq!(past.due(at(40), Revision(20)), None);
-        assert_eq!(past.due(at(60), Revision(30)), Some(Revision(10)));
-        assert_eq!(past.due(at(99), Revision(40)), Some(Revision(10)));
-        assert_eq!(past.due(at(100), Revision(50)), Some(Revision(20)));
-        assert!(past.samples.len() <= 4);
+        let due = retention(0, 60);
+        assert_eq!(due(at(0), Revision(10)), None);
+        assert_eq!(due(at(40), Revision(20)), None);
+        assert_eq!(due(at(60), Revision(30)), Some(Revision(10)));
+        assert_eq!(due(at(99), Revision(40)), Some(Revision(10)));
+        assert_eq!(due(at(100), Revision(50)), Some(Revision(20)));
     }
 
     #[test]
     fn of_two_limits_each_keeps() {
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
-        let mut past = past(100, 60);
-        assert_eq!(past.due(at(0), Revision(500)), None);
-        assert_eq!(past.due(at(60), Revision(550)), Some(Revision(450)));
-        assert_eq!(past.due(at(61), Revision(900)), Some(Revision(500)));
+        let due = retention(100, 60);
+        assert_eq!(due(at(0), Revision(500)), None);
+        assert_eq!(due(at(60), Revision(550)), Some(Revision(450)));
+        assert_eq!(due(at(61), Revision(900)), Some(Revision(500)));
     }
 }

@@ -1,4 +1,4 @@
-//! Maps an age to a revision, for compaction by age on request.
+//! Maps an age to a revision, for compaction by age.
 //!
 //! Revisions carry no time, so a router samples the last granted revision. A sample gets its time when the response arrives,
 //! so its revision is at least as old as the sample. The samples are in memory and use the monotonic clock: a restart loses
@@ -43,7 +43,7 @@ impl Timeline {
         self.0.lock().expect("no panic under this lock")
     }
 
-    fn record(&self, now: Instant, revision: Revision) {
+    pub(crate) fn record(&self, now: Instant, revision: Revision) {
         let mut samples = self.samples();
         // Concurrent callers can arrive out of order. A later time only underestimates the age.
         let now = samples.last().map_or(now, |last| last.0.max(now));
@@ -58,7 +58,7 @@ impl Timeline {
         }
     }
 
-    fn lookup(&self, now: Instant, age: Duration) -> AgeLookup {
+    pub(crate) fn lookup(&self, now: Instant, age: Duration) -> AgeLookup {
         let samples = self.samples();
         match samples.iter().rfind(|(at, _)| now - *at >= age) {
             Some(&(at, revision)) => AgeLookup::Found {
