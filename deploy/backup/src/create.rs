@@ -288,15 +288,10 @@ impl Making<'_> {
         contents: Contents,
     ) -> Result<Manifest, Error> {
         let mut parts = Parts::new(contents, self.wish.key.clone(), begun);
-        self.begun = None;
-        while let Some(mut file) = parts.next().await? {
-            let name = format!("{}/{}", parts.begun.manifest.id, file.part.file);
-            let bytes = std::mem::take(&mut file.bytes);
-            self.place.put(&name, bytes).await?;
-            parts.written(file);
-            self.begun = Some(parts.begun.clone());
-            claim.show(&parts.begun, (self.wish.now_ms)()).await?;
-        }
+        let before = parts.begun.manifest.parts.len();
+        let written = self.write_parts(claim, &mut parts).await;
+        self.begun = (parts.begun.manifest.parts.len() > before).then(|| parts.begun.clone());
+        written?;
         let mut manifest = parts.begun.manifest;
         let name = format!("{}/{}", manifest.id, manifest::FILE);
         let file = manifest.finish(self.wish.key.as_deref());
@@ -305,6 +300,17 @@ impl Making<'_> {
             .await?;
         self.begun = None;
         Ok(manifest)
+    }
+
+    async fn write_parts(&self, claim: &mut Claim<'_>, parts: &mut Parts) -> Result<(), Error> {
+        while let Some(mut file) = parts.next().await? {
+            let name = format!("{}/{}", parts.begun.manifest.id, file.part.file);
+            let bytes = std::mem::take(&mut file.bytes);
+            self.place.put(&name, bytes).await?;
+            parts.written(file);
+            claim.show(&parts.begun, (self.wish.now_ms)()).await?;
+        }
+        Ok(())
     }
 }
 

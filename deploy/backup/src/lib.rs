@@ -36,6 +36,7 @@ mod inventory;
 mod manifest;
 mod name;
 mod part;
+mod pipeline;
 mod place;
 mod rehearsal;
 mod restore;

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::pin::pin;
+use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use caucus_api::backup::{Deleted, Entry, Kind};
 use caucus_api::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use caucus_api::shard::Item;
@@ -11,14 +12,17 @@ use caucus_api::znode;
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 
+use crate::pipeline::{Batch, Pipeline};
 use crate::{Chain, Error, Keyring, Place, verify};
 
-/// Entries that are written together, in bytes.
-const TOGETHER_BYTES: usize = 256 << 10;
-/// So many of these at a time...
-const AT_A_TIME: usize = 8;
-/// ... and then the next ones: no key is written twice at a time.
-const ROUND_BYTES: usize = 4 * AT_A_TIME * TOGETHER_BYTES;
+/// Changes are collected up to this size, and only the last change of each key is written.
+const ROUND_BYTES: usize = 8 << 20;
+/// The keys of one request. All requests in flight must fit into the write queue of one group.
+const BATCH_KEYS_MAX: usize = 512;
+/// The keys with leases of one request. A node writes them one after the other, within one deadline.
+const LEASED_BATCH_KEYS_MAX: usize = 128;
+/// Half of the shortest TTL.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// Of a lease that ended before the backup did: nobody knows how long it had to live.
 const UNKNOWN_TTL_S: u64 = 60;
 /// Leases that are made at a time.
@@ -106,6 +110,7 @@ pub async fn write(
 ) -> Result<Restored, Error> {
     let mut writing = Writing {
         target,
+        pipeline: Pipeline::new(target),
         wanted,
         until,
         ttls: HashMap::new(),
@@ -117,7 +122,7 @@ pub async fn write(
         entries: 0,
     };
     let mut entries = pin!(entries);
-    while let Some(some) = entries.try_next().await? {
+    while let Some(some) = writing.pipeline.during(entries.try_next()).await? {
         for entry in some {
             writing.take(entry)?;
             if writing.bytes >= ROUND_BYTES {
@@ -129,6 +134,7 @@ pub async fn write(
         return Err(Error::too_large(&key, why));
     }
     writing.round().await?;
+    writing.pipeline.drain().await?;
     writing.last().await?;
     Ok(Restored {
         entries: writing.entries,
@@ -138,6 +144,7 @@ pub async fn write(
 
 struct Writing<'a> {
     target: &'a dyn Target,
+    pipeline: Pipeline<'a>,
     wanted: &'a Where,
     until: u64,
     /// The lives of leases, by the ids that they had.
@@ -193,8 +200,10 @@ impl Writing<'_> {
         let record = item.record.as_ref();
         let (lease, value_bytes) = record.map_or((0, 0), |r| (r.lease, r.value.len()));
         if let Some(why) = exceeded_limit(&item.key, value_bytes) {
-            self.oversized.insert(item.key, why);
+            self.oversized
+                .insert(Bytes::copy_from_slice(&item.key), why);
         } else if lease != 0 {
+            let item = detached(item);
             self.leased.insert(item.key.clone(), item);
         } else {
             self.bytes += item.key.len() + value_bytes;
@@ -202,16 +211,15 @@ impl Writing<'_> {
         }
     }
 
+    /// Hands the pending changes to the pipeline.
     async fn round(&mut self) -> Result<(), Error> {
-        self.keep_alive().await?;
-        let bodies = bodies(
-            std::mem::take(&mut self.round).into_values(),
-            &mut self.entries,
-        );
+        self.entries += self.round.len() as u64;
         self.bytes = 0;
-        let writes = bodies.into_iter().map(|body| self.target.write(body));
-        let writes = futures::stream::iter(writes).buffer_unordered(AT_A_TIME);
-        writes.try_collect::<()>().await.map_err(Error::Cluster)
+        let mut entries = std::mem::take(&mut self.round).into_iter();
+        while let Some(batch) = Batch::take(&mut entries, BATCH_KEYS_MAX) {
+            self.pipeline.push(batch).await?;
+        }
+        Ok(())
     }
 
     /// Writes the keys that have leases.
@@ -226,19 +234,23 @@ impl Writing<'_> {
                 record.lease = *lease;
             }
         }
-        for body in bodies(leased.into_iter().map(Kind::Key), &mut self.entries) {
-            self.keep_alive().await?;
-            self.target.write(body).await.map_err(Error::Cluster)?;
-        }
-        Ok(())
-    }
-
-    async fn keep_alive(&self) -> Result<(), Error> {
-        let alive: Vec<u64> = self.leases.values().copied().collect();
-        match alive.is_empty() {
-            true => Ok(()),
-            false => self.target.keep_alive(alive).await.map_err(Error::Cluster),
-        }
+        self.entries += leased.len() as u64;
+        let (target, ids) = (self.target, self.leases.values().copied().collect());
+        let write_all = async {
+            let mut entries = leased
+                .into_iter()
+                .map(|item| (item.key.clone(), Kind::Key(item)));
+            while let Some(batch) = Batch::take(&mut entries, LEASED_BATCH_KEYS_MAX) {
+                target.write(batch.body.freeze()).await?;
+            }
+            Ok(())
+        };
+        let done = tokio::select! {
+            biased;
+            done = write_all => done,
+            error = keep_alive(target, ids) => Err(error),
+        };
+        done.map_err(Error::Cluster)
     }
 
     /// Makes the leases that keys have.
@@ -272,19 +284,21 @@ pub fn exceeded_limit(key: &[u8], value_bytes: usize) -> Option<String> {
         .then(|| format!("the value has {value_bytes} bytes, and the limit is {VALUE_BYTES_MAX}"))
 }
 
-/// Entries as they are sent, some together, in their order.
-fn bodies(entries: impl Iterator<Item = Kind>, count: &mut u64) -> Vec<Bytes> {
-    let mut bodies = Vec::new();
-    let mut body = BytesMut::new();
-    for entry in entries {
-        Entry::from(entry).append(&mut body);
-        *count += 1;
-        if body.len() >= TOGETHER_BYTES {
-            bodies.push(body.split().freeze());
+/// Keeps leases alive until that fails.
+async fn keep_alive(target: &dyn Target, leases: Vec<u64>) -> String {
+    loop {
+        if let Err(error) = target.keep_alive(leases.clone()).await {
+            return error;
         }
+        tokio::time::sleep(KEEP_ALIVE_INTERVAL).await;
     }
-    if !body.is_empty() {
-        bodies.push(body.freeze());
+}
+
+/// Copies an item. A key or value that is kept until the end would otherwise keep its whole part in memory.
+fn detached(mut item: Item) -> Item {
+    item.key = Bytes::copy_from_slice(&item.key);
+    if let Some(record) = &mut item.record {
+        record.value = Bytes::copy_from_slice(&record.value);
     }
-    bodies
+    item
 }

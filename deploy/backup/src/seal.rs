@@ -105,7 +105,7 @@ pub struct Keyring {
 
 impl Keyring {
     /// Returns the key of a backup after checking its manifest; `None` if the backup is not encrypted.
-    pub(crate) fn key_of(&self, backup: &Manifest) -> Result<Option<&Key>, Error> {
+    pub(crate) fn key_of(&self, backup: &Manifest) -> Result<Option<&Arc<Key>>, Error> {
         let id = || backup.id.clone();
         let Some(mark) = &backup.key else {
             return match self.keys.is_empty() || self.allow_unencrypted {

@@ -3,6 +3,7 @@
 mod destinations;
 mod keys;
 mod selection;
+mod throughput;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,27 +1,32 @@
 //! Reading backups back.
 
+use std::sync::Arc;
+
 use caucus_api::backup::Entry;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 
 use crate::manifest::Part;
 use crate::{Error, Key, Keyring, Manifest, Place, part};
 
-/// Parts that are read at a time: the next one arrives while one is processed.
-const READS: usize = 2;
+/// Parts that are read and unpacked at a time, while an earlier one is processed.
+const READS: usize = 3;
 
 /// The entries of one part, if it is what it should be.
 async fn read(
     place: &Place,
-    of: &Manifest,
+    of: Arc<Manifest>,
     part: &Part,
-    key: Option<&Key>,
+    key: Option<&Arc<Key>>,
 ) -> Result<Vec<Entry>, Error> {
     let found = place.get(&format!("{}/{}", of.id, part.file)).await?;
     let found = found.ok_or_else(|| Error::Missing {
         backup: of.id.clone(),
         file: part.file.clone(),
     })?;
-    part::unpack(of, part, found.into(), key)
+    let (part, key) = (part.clone(), key.cloned());
+    let unpack = move || part::unpack(&of, &part, found.into(), key.as_deref());
+    let unpacked = tokio::task::spawn_blocking(unpack).await;
+    unpacked.map_err(Error::internal)?
 }
 
 /// The verified entries of some backups, part by part. All keys and manifests are checked before the first part is read.
@@ -35,11 +40,12 @@ pub(crate) fn entries<'a>(
     for backup in backups {
         let key = keys.key_of(backup)?;
         let parts = backup.parts.iter().map(Some).chain([None]);
-        steps.extend(parts.map(|part| (backup, part, key)));
+        let backup = Arc::new(backup.clone());
+        steps.extend(parts.map(|part| (backup.clone(), part, key)));
     }
     let reads = futures::stream::iter(steps).map(move |(backup, part, key)| async move {
         match part {
-            Some(part) => Ok((backup, Some(read(place, backup, part, key).await?))),
+            Some(part) => Ok((backup.clone(), Some(read(place, backup, part, key).await?))),
             None => Ok::<_, Error>((backup, None)),
         }
     });

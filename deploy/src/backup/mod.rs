@@ -2,6 +2,7 @@
 
 mod existing;
 mod keys;
+mod metered;
 mod remote;
 mod restoration;
 mod restore;

@@ -4,6 +4,7 @@
 //!  rehearse: read everything, check limits ─▶ check the target ─▶ skip revisions, write
 //! ```
 
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use caucus_backup::{Error, Rehearsal, Restored, Target, Where};
@@ -11,6 +12,7 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use super::Remote;
+use super::metered::Metered;
 use crate::endpoints::{self, Ask, Cluster, Endpoints};
 use crate::fatal::Fatal;
 
@@ -31,6 +33,8 @@ pub(crate) struct Restoration<'a> {
     pub(crate) if_empty: Option<&'a str>,
     /// The advice if the target has keys.
     pub(crate) if_occupied: &'a str,
+    /// The limit on the rate of writing.
+    pub(crate) bytes_per_second: Option<NonZeroU64>,
     /// Write nothing.
     pub(crate) dry_run: bool,
 }
@@ -45,8 +49,9 @@ impl Restoration<'_> {
     ) -> Result<Value, Fatal> {
         let endpoints = cluster.connect()?;
         let rehearsal = Rehearsal::default();
-        let planned = write(&self.wanted, &rehearsal).await?;
-        let keys = rehearsal.keys();
+        let checking = Metered::new(&rehearsal, None, None);
+        let planned = write(&self.wanted, &checking).await?;
+        let (keys, bytes) = (rehearsal.keys(), checking.bytes());
         drop(rehearsal);
         if keys == 0 {
             self.check_empty()?;
@@ -70,7 +75,8 @@ impl Restoration<'_> {
         let begun = begin(&endpoints, self.known, &prefix).await;
         summary["revisions_from"] = begun.map_err(refused)?;
         let remote = Remote::new(endpoints);
-        match write(&self.wanted, &remote).await {
+        let writing = Metered::new(&remote, Some(bytes), self.bytes_per_second);
+        match write(&self.wanted, &writing).await {
             Ok(_) => Ok(summary),
             Err(error) => {
                 let cleared = clear(&remote, &prefix).await;

@@ -1,5 +1,7 @@
 //! `caucus restore`.
 
+use std::num::NonZeroU64;
+
 use caucus_backup::{Chain, Inventory, When, Where};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -41,6 +43,9 @@ pub(crate) struct RestoreArgs {
     /// The prefix that replaces --prefix. The cluster must have no keys with it yet.
     #[arg(long, value_name = "PREFIX")]
     to_prefix: Option<String>,
+    /// Write at most this many bytes per second, to protect the clients of a running cluster [default: unlimited].
+    #[arg(long, value_name = "BYTES")]
+    bytes_per_second: Option<NonZeroU64>,
     /// Check the backup and the target, and report what would be restored.
     #[arg(long)]
     dry_run: bool,
@@ -100,6 +105,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Fatal> {
         if_empty: (name.is_none() && args.to_revision.is_none())
             .then_some("see `caucus backup list`, and name the backup to restore"),
         if_occupied: "restore into an empty cluster, or next to these keys with --to-prefix",
+        bytes_per_second: args.bytes_per_second,
         dry_run: args.dry_run,
     };
     let done = restoration.run(&args.target.cluster, async |wanted, target| {

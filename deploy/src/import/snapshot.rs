@@ -58,6 +58,7 @@ pub(super) async fn run(wanted: Wanted<'_>, cluster: &Cluster) -> Result<Value, 
         revision,
         if_empty: None,
         if_occupied: "import into an empty cluster, or select other keys with --prefix",
+        bytes_per_second: None,
         dry_run: wanted.dry_run,
     };
     let done = restoration.run(cluster, async |into, target| {
