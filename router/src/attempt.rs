@@ -91,7 +91,9 @@ impl Router {
                 Ok((sent, pending)) => {
                     let ends = deadline.min(now + self.shared.options.attempt_timeout);
                     let answer = match slow::is_scan(&body) {
-                        true => Box::pin(self.await_scan(&sent, pending, deadline)).await,
+                        true => {
+                            Box::pin(self.await_scan(&sent, pending, &mut retry, deadline)).await
+                        }
                         false => timeout_at(ends, pending).await,
                     };
                     match self.judge(&sent, answer, now) {

@@ -16,7 +16,7 @@ use crate::merge::merge;
 use crate::retry::Retry;
 use crate::route::Table;
 use crate::router::nonsense;
-use crate::{Error, Outcome, Router};
+use crate::{Error, Outcome, ReadAhead, Router};
 
 /// No group's part of a page is smaller than this.
 const GROUP_BYTES_MIN: usize = 64 << 10;
@@ -50,6 +50,8 @@ pub struct Listing {
     pub beside: Bytes,
     /// With a revision: any replicas answer that have all up to there, without a majority.
     pub near: bool,
+    /// For a caller that reads page after page at a revision, without a delimiter, a hash or a key beside the range.
+    pub read_ahead: Option<ReadAhead>,
 }
 
 /// A page of a listing.
@@ -135,8 +137,20 @@ impl Router {
             groups.extend(any.map(|group| (group.id(), VnodeSet::new())));
         }
         let parts = groups.len();
-        let ask = &|(group, vnodes), at_least| {
-            self.list_group(table, group, vnodes, parts, listing, at_least, deadline)
+        let is_buffered = parts > 1 && listing.revision.is_some() && !listing.count_only;
+        let ahead = listing.read_ahead.as_ref().filter(|_| is_buffered);
+        let ask = &|(group, vnodes), at_least| async move {
+            let reusable = ahead.filter(|_| !listing.count);
+            let rest = reusable.and_then(|ahead| ahead.rest(table.epoch(), group, &listing.start));
+            if let Some(rest) = rest {
+                return Ok(rest);
+            }
+            let reply = self.list_group(table, group, vnodes, parts, listing, at_least, deadline);
+            let reply = reply.await?;
+            if let Some(ahead) = ahead {
+                ahead.keep(table.epoch(), group, &reply);
+            }
+            Ok::<Reply, RequestError>(reply)
         };
         let first = groups.iter().cloned().map(|group| ask(group, at_least));
         let mut replies = try_join_all(first).await?;

@@ -183,7 +183,7 @@ impl Router {
         body: &RequestBody,
         deadline: Instant,
     ) -> Result<Reply, RequestError> {
-        let mut failed = AttemptError::NoGroup;
+        let (mut failed, mut overloaded) = (AttemptError::NoGroup, None);
         for node in table.nearest(group) {
             let until = match table.is_local(node) {
                 true => deadline,
@@ -197,8 +197,21 @@ impl Router {
                 Err(failed) => failed,
             };
             if let AttemptError::Failure(Failure::Compacted { .. } | Failure::Invalid(_)) = failed {
-                break;
+                return Err(RequestError::Failed(given_up(failed)));
             }
+            if matches!(&failed, AttemptError::Failure(failure) if failure.is_too_many_listings()) {
+                overloaded.get_or_insert(node);
+            }
+        }
+        // No replica has room within a short attempt, so the listing queues at the nearest one for as long as its deadline allows.
+        if let Some(node) = overloaded {
+            failed = match self.ask_one(table, (group, node), body, deadline).await {
+                Ok(reply) => return Ok(reply),
+                Err(AttemptError::Failure(Failure::Moved { .. } | Failure::Rules)) => {
+                    return Err(RequestError::Stale { is_unknown: false });
+                }
+                Err(failed) => failed,
+            };
         }
         Err(RequestError::Failed(given_up(failed)))
     }

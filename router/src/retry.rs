@@ -60,6 +60,8 @@ pub(crate) struct Retry {
     unknown: bool,
     /// The reason to tell of, if the deadline passes while nothing comes back.
     seen: Option<Reason>,
+    /// The last failure only named the leader.
+    is_redirected: bool,
     /// Of a write that may change nothing.
     sparing: Sparing,
 }
@@ -74,6 +76,7 @@ impl Retry {
             redirects: 0,
             unknown: false,
             seen: None,
+            is_redirected: false,
             sparing: Sparing::Not,
         }
     }
@@ -103,6 +106,11 @@ impl Retry {
         self.unknown |= is_unknown;
     }
 
+    /// Records that the group has a working leader, so that earlier failures no longer explain a missed deadline.
+    pub(crate) fn leader_confirmed(&mut self) {
+        self.seen = None;
+    }
+
     /// Decides after a failed attempt.
     pub(crate) fn step(&mut self, error: AttemptError, now: Instant, deadline: Instant) -> Step {
         self.unknown |= may_have_been_applied(&error);
@@ -110,7 +118,14 @@ impl Retry {
             return self.give_up(reason);
         }
         let left = deadline.saturating_duration_since(now);
+        let names_leader = matches!(
+            error,
+            AttemptError::Failure(Failure::NotLeader { leader: Some(_) })
+        );
+        let was_redirected = std::mem::replace(&mut self.is_redirected, names_leader);
         match error {
+            // The group has a leader, and it is slow.
+            AttemptError::NoAnswer if was_redirected => self.seen = None,
             // A slow answer is no news about the group: what was seen before stays.
             AttemptError::NoAnswer => {}
             AttemptError::Failure(_) | AttemptError::Call(_) | AttemptError::NoGroup => {
@@ -228,6 +243,9 @@ fn final_reason(error: &AttemptError) -> Option<Reason> {
             Failure::NameTaken => Some(Reason::NameTaken),
             Failure::Invalid(why) => Some(Reason::Invalid(why.clone())),
             Failure::Deadline { .. } => Some(Reason::Deadline),
+            Failure::Busy(queue) if failure.is_too_many_listings() => {
+                Some(Reason::Busy(queue.clone()))
+            }
             Failure::NotLeader { .. }
             | Failure::Moved { .. }
             | Failure::Busy(_)

@@ -196,3 +196,21 @@ fn what_an_attempt_by_an_older_map_may_have_done_is_not_forgotten() {
         assert_eq!(error.outcome, expected);
     }
 }
+
+#[tokio::test]
+async fn a_slow_leader_is_not_reported_as_a_missing_one() {
+    let named = || AttemptError::Failure(Failure::NotLeader { leader: Some(2) });
+    let errors = [AttemptError::NoAnswer, named(), AttemptError::NoAnswer];
+    assert_eq!(outcome(false, &errors).0, Reason::Deadline);
+}
+
+#[tokio::test]
+async fn a_rejected_listing_is_not_retried() {
+    let (now, rejected) = (Instant::now(), Failure::too_many_listings());
+    let deadline = now + Duration::from_secs(60);
+    let step = Retry::new(false, 0).step(AttemptError::Failure(rejected), now, deadline);
+    let Step::GiveUp(error) = step else {
+        panic!("{step:?}");
+    };
+    assert!(matches!(error.reason, Reason::Busy(_)), "{error:?}");
+}

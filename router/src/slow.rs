@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::Router;
 use crate::attempt::{Sent, Target};
+use crate::retry::Retry;
 
 /// Whether a request's duration depends on the amount of stored data.
 pub(crate) fn is_scan(body: &RequestBody) -> bool {
@@ -47,6 +48,7 @@ impl Router {
         &self,
         sent: &Sent,
         pending: Pending,
+        retry: &mut Retry,
         deadline: Instant,
     ) -> Result<Result<Reply, CallError>, Elapsed> {
         let half = self.shared.options.attempt_timeout / 2;
@@ -61,7 +63,7 @@ impl Router {
             tokio::select! {
                 biased;
                 response = timeout_at(ends, &mut pending) => return response,
-                true = Box::pin(self.still_leads(sent, ends)) => {}
+                true = Box::pin(self.still_leads(sent, ends)) => retry.leader_confirmed(),
             }
         }
     }

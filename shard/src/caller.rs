@@ -1,9 +1,10 @@
 //! The way back to the sender of a request.
 
 use caucus_api::shard::{Position, Reply, Request, Timing};
-use caucus_api::{Failure, ReplyBody, ReplyTo};
+use caucus_api::{Failure, ReplyBody, ReplyTo, ScanGuard};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 /// The sender of a request, who gets one answer.
 pub(crate) struct Caller {
@@ -15,6 +16,8 @@ pub(crate) struct Caller {
     /// It only wants to know if its answer takes so many microseconds.
     timed_from_us: u32,
     reply: ReplyTo,
+    /// Cancelled when the sender of a scan no longer waits.
+    pub(crate) gone: Option<CancellationToken>,
 }
 
 impl Caller {
@@ -25,7 +28,19 @@ impl Caller {
             timing: (request.timed_from_us > 0).then(|| (Instant::now(), Timing::default())),
             timed_from_us: request.timed_from_us,
             reply,
+            gone: None,
         }
+    }
+
+    /// A caller that has gone once the guard is dropped.
+    pub(crate) fn cancellable(request: &Request, reply: ReplyTo) -> (Caller, ScanGuard) {
+        let (mut caller, gone) = (Caller::new(request, reply), CancellationToken::new());
+        caller.gone = Some(gone.clone());
+        (caller, Box::new(gone.drop_guard()))
+    }
+
+    pub(crate) fn is_gone(&self) -> bool {
+        self.gone.as_ref().is_some_and(|gone| gone.is_cancelled())
     }
 
     /// Notes that its turn has come.
@@ -52,6 +67,7 @@ impl Caller {
             timing: None,
             timed_from_us: 0,
             reply,
+            gone: None,
         };
         (caller, answer)
     }

@@ -15,6 +15,12 @@ caucus_metrics::table! {
     READ_WAITS = describe_counter "caucus_shard_read_waits_total" in Count;
     /// Reads that waited for a transaction over several groups
     READ_LOCKED = describe_counter "caucus_shard_locked_reads_total" in Count;
+    /// Long listings and history reads by result
+    SCANS = describe_counter "caucus_shard_scans_total" in Count by "result";
+    /// Scans dropped because their caller had gone
+    SCANS_CANCELLED = describe_counter "caucus_shard_cancelled_scans_total" in Count;
+    /// Scans waiting for the node's scan budget
+    SCAN_QUEUE = describe_gauge "caucus_shard_scan_queue_requests" in Count;
     /// Writes that waited for a transaction over several groups
     WRITE_LOCKED = describe_counter "caucus_shard_locked_writes_total" in Count;
     /// Attempts of transactions over several groups by result, at the coordinator
@@ -65,6 +71,10 @@ pub(crate) struct Meters {
     pub(crate) read_round: Histogram,
     pub(crate) read_waits: Counter,
     pub(crate) read_locked: Counter,
+    pub(crate) scans_admitted: Counter,
+    pub(crate) scans_rejected: Counter,
+    pub(crate) scans_cancelled: Counter,
+    pub(crate) scans_waiting: Gauge,
     pub(crate) write_locked: Counter,
     pub(crate) committed: Counter,
     pub(crate) aborted: Counter,
@@ -97,6 +107,10 @@ impl Meters {
             read_round: metrics::histogram!(READ_ROUND),
             read_waits: metrics::counter!(READ_WAITS),
             read_locked: metrics::counter!(READ_LOCKED),
+            scans_admitted: metrics::counter!(SCANS, "result" => "admitted"),
+            scans_rejected: metrics::counter!(SCANS, "result" => "rejected"),
+            scans_cancelled: metrics::counter!(SCANS_CANCELLED),
+            scans_waiting: metrics::gauge!(SCAN_QUEUE),
             write_locked: metrics::counter!(WRITE_LOCKED),
             committed: metrics::counter!(TXNS, "result" => "committed"),
             aborted: metrics::counter!(TXNS, "result" => "aborted"),

@@ -14,9 +14,10 @@ pub struct Options {
     pub queue_writes_max: usize,
     /// Reads that may wait for a group's confirmation.
     pub queue_reads_max: usize,
-    /// Long listings of a node that are read at the same time; others wait. More than there are cores
-    /// only cost memory: each has a thread of its own, with all that it reads ahead.
+    /// The threads of each class of scans on a node. More threads than cores only cost memory.
     pub long_reads_max: usize,
+    /// Multiplies the scan budget that applies while the node serves writes or point reads; 0 counts as 1.
+    pub scan_cores: u32,
     /// Log entries of a group under way at the same time.
     pub entries_under_way_max: usize,
     /// While an entry of the group is under way, the next one waits for so many writes...
@@ -42,6 +43,7 @@ impl Default for Options {
             queue_writes_max: 16_384,
             queue_reads_max: 16_384,
             long_reads_max: std::thread::available_parallelism().map_or(2, NonZeroUsize::get),
+            scan_cores: 1,
             entries_under_way_max: 2,
             beside_writes_min: 64,
             beside_bytes_min: 64 << 10,

@@ -6,10 +6,10 @@ use caucus_api::shard::Command;
 use caucus_api::{CommandBody, Failure};
 use caucus_raft::{Group, ProposeError, Reply};
 use prost::Message;
-use tokio::sync::Semaphore;
 
 use crate::metrics::Meters;
 use crate::moves::PartOrder;
+use crate::read::Scans;
 use crate::state::ReplicaView;
 use crate::txn::LiveAttempts;
 use crate::write::idempotency_clock::IdempotencyClock;
@@ -28,7 +28,7 @@ pub(crate) struct Replica {
     /// Of what another group sends with its vnodes.
     pub(crate) parts: PartOrder,
     /// Of all groups of the node.
-    pub(crate) long_reads: Arc<Semaphore>,
+    pub(crate) scans: Arc<Scans>,
     /// Of all groups of the node.
     pub(crate) meters: Arc<Meters>,
 }

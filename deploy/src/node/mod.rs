@@ -437,6 +437,7 @@ fn settings(config: &Checked, node: Option<NonZeroU32>) -> Settings {
             idempotency_window: Duration::from_secs(config.idempotency.window_seconds),
             idempotency_keys_max: config.idempotency.keys_max,
             move_bytes_per_second: config.balance.bytes_per_second,
+            scan_cores: (config.node.threads_wanted() / 2) as u32,
             ..caucus_shard::Options::default()
         },
         router: RouterOptions {

@@ -3,6 +3,9 @@
 use crate::FullNodes;
 use crate::shard::{Error, error::Code};
 
+/// The queue of [`Failure::too_many_listings`]. It travels between nodes, so the text is fixed.
+const LISTINGS: &str = "long listings";
+
 /// A request's failure.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
@@ -72,6 +75,16 @@ pub enum Failure {
 }
 
 impl Failure {
+    /// The node cannot start a long listing before its deadline.
+    pub fn too_many_listings() -> Failure {
+        Failure::Busy(LISTINGS.to_owned())
+    }
+
+    /// Whether this is [`Failure::too_many_listings`]. Unlike other full queues, that one does not drain within a retry.
+    pub fn is_too_many_listings(&self) -> bool {
+        matches!(self, Failure::Busy(queue) if queue == LISTINGS)
+    }
+
     /// Whether a write that failed so may have been applied, or may still be.
     pub fn is_unknown(&self) -> bool {
         match self {

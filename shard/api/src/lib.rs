@@ -44,7 +44,7 @@ pub mod znode;
 
 pub use failure::Failure;
 pub use full_nodes::FullNodes;
-pub use groups::{Groups, ReplyTo};
+pub use groups::{Groups, ReplyTo, ScanGuard};
 
 /// A question to the placement group, and its answer.
 pub use placement::{

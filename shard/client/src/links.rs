@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use caucus_api::shard::{Reply, Request};
-use caucus_api::{Groups, ReplyTo, RequestBody};
+use caucus_api::{Groups, ReplyTo, RequestBody, ScanGuard};
 use caucus_peer::Peers;
 use caucus_ring::NodeId;
 use tokio::sync::oneshot;
@@ -32,7 +32,30 @@ struct Shared {
     options: LinksOptions,
     progress: Arc<Progress>,
     local: Option<(NodeId, Arc<Local>)>,
-    remote: Mutex<HashMap<String, (Arc<Node>, DropGuard)>>,
+    remote: Mutex<HashMap<String, (Arc<Remote>, DropGuard)>>,
+}
+
+/// The two links to another node. Each connects on its first request.
+struct Remote {
+    main: Arc<Node>,
+    /// Carries the pages of listings at a revision. Their megabytes would delay small replies on the main link.
+    bulk: Arc<Node>,
+}
+
+impl Remote {
+    fn submit(&self, request: Request) -> Result<Pending, CallError> {
+        let node = match &request.body {
+            Some(RequestBody::List(list)) if list.revision > 0 && !list.count_only => &self.bulk,
+            _ => &self.main,
+        };
+        let is_cancellable = request.is_cancellable();
+        let Noted { call, answer } = node.submit(request)?;
+        let from = match is_cancellable {
+            true => From::RemoteScan(node.clone(), call),
+            false => From::Remote(node.clone(), call),
+        };
+        Ok(Pending { answer, from })
+    }
 }
 
 impl NodeLinks {
@@ -86,14 +109,17 @@ impl NodeLinks {
         if let Some((node, _)) = remote.get(addr) {
             return NodeHandle(Way::Remote(node.clone()));
         }
-        let node = Node::new(
-            addr,
-            self.shared.options.clone(),
-            self.shared.progress.clone(),
-        );
         let stop = CancellationToken::new();
-        let peer = self.shared.peers.peer(addr);
-        tokio::spawn(node.clone().run(peer, stop.clone()));
+        let start = || {
+            let shared = &self.shared;
+            let node = Node::new(addr, shared.options.clone(), shared.progress.clone());
+            tokio::spawn(node.clone().run(shared.peers.peer(addr), stop.clone()));
+            node
+        };
+        let node = Arc::new(Remote {
+            main: start(),
+            bulk: start(),
+        });
         remote.insert(addr.to_owned(), (node.clone(), stop.drop_guard()));
         NodeHandle(Way::Remote(node))
     }
@@ -104,7 +130,7 @@ impl NodeLinks {
         self.remote().retain(|addr, _| keep(addr));
     }
 
-    fn remote(&self) -> std::sync::MutexGuard<'_, HashMap<String, (Arc<Node>, DropGuard)>> {
+    fn remote(&self) -> std::sync::MutexGuard<'_, HashMap<String, (Arc<Remote>, DropGuard)>> {
         self.shared.remote.lock().expect("no panic under this lock")
     }
 }
@@ -116,20 +142,17 @@ pub struct NodeHandle(Way);
 #[derive(Clone)]
 enum Way {
     Local(Arc<Local>),
-    Remote(Arc<Node>),
+    Remote(Arc<Remote>),
 }
 
 impl NodeHandle {
     /// Sends a request; its [`Request::call`] is chosen here. Never waits: the request is queued, or
     /// refused with an error that says that it was not sent. The reply is awaited with what is
-    /// returned; dropping that gives the request up, which the node isn't told.
+    /// returned; dropping that gives the request up, and cancels it if it is a scan.
     pub fn submit(&self, request: Request) -> Result<Pending, CallError> {
         match &self.0 {
             Way::Local(local) => Ok(local.submit(request)),
-            Way::Remote(node) => {
-                let noted = node.submit(request)?;
-                Ok(Pending::remote(node, noted))
-            }
+            Way::Remote(remote) => remote.submit(request),
         }
     }
 
@@ -145,8 +168,8 @@ impl NodeHandle {
                     submitted(Ok(local.submit(request)));
                 }
             }
-            Way::Remote(node) => node.submit_many(requests, |noted| {
-                submitted(noted.map(|noted| Pending::remote(node, noted)));
+            Way::Remote(remote) => remote.main.submit_many(requests, |noted| {
+                submitted(noted.map(|noted| Pending::remote(&remote.main, noted)));
             }),
         }
     }
@@ -174,10 +197,15 @@ impl Local {
             // The caller may have given up.
             let _ = sender.send(Ok(reply));
         });
-        self.groups.submit(request, reply_to);
+        let mut scan = None;
+        match request.is_cancellable() {
+            true => scan = Some(self.groups.submit_scan(request, reply_to)),
+            false => self.groups.submit(request, reply_to),
+        }
+        let addr = self.addr.clone();
         Pending {
             answer,
-            from: From::Local(self.addr.clone()),
+            from: From::Local { addr, _scan: scan },
         }
     }
 }
@@ -190,8 +218,12 @@ pub struct Pending {
 }
 
 enum From {
-    Local(Arc<str>),
+    Local {
+        addr: Arc<str>,
+        _scan: Option<ScanGuard>,
+    },
     Remote(Arc<Node>, u64),
+    RemoteScan(Arc<Node>, u64),
     Answered,
 }
 
@@ -212,8 +244,8 @@ impl Future for Pending {
         let from = std::mem::replace(&mut self.from, From::Answered);
         Poll::Ready(answer.unwrap_or_else(|_| {
             Err(match from {
-                From::Remote(node, _) => node.broken(),
-                From::Local(addr) => CallError::Broken { addr },
+                From::Remote(node, _) | From::RemoteScan(node, _) => node.broken(),
+                From::Local { addr, .. } => CallError::Broken { addr },
                 From::Answered => unreachable!("polled after it was ready"),
             })
         }))
@@ -222,8 +254,10 @@ impl Future for Pending {
 
 impl Drop for Pending {
     fn drop(&mut self) {
-        if let From::Remote(node, call) = &self.from {
-            node.forget(*call);
+        match &self.from {
+            From::Remote(node, call) => node.forget(*call),
+            From::RemoteScan(node, call) => node.cancel(*call),
+            From::Local { .. } | From::Answered => {}
         }
     }
 }

@@ -17,7 +17,7 @@ use bytes::{Bytes, BytesMut};
 use caucus_api::shard::{Replies, Request};
 use caucus_peer::{Frame, Handler, Link, Peer, Service};
 use prost::Message;
-use prost::encoding::message;
+use prost::encoding::{message, uint64};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
@@ -45,6 +45,8 @@ pub(crate) struct Node {
 struct State {
     calls: Calls,
     queue: Vec<Request>,
+    /// Scans whose callers gave up; the next frame cancels them.
+    cancelled: Vec<u64>,
     /// After a failed attempt to connect: until when requests fail at once, and why.
     down: Option<(Instant, Arc<str>)>,
     /// The task has ended; nothing will be sent any more.
@@ -134,6 +136,18 @@ impl Node {
         self.lock().calls.remove(call);
     }
 
+    /// As [`forget`](Self::forget), and the node is told to stop.
+    pub(crate) fn cancel(&self, call: u64) {
+        let mut state = self.lock();
+        let was_open = state.calls.remove(call).is_some();
+        // A scan that is not cancelled still ends at its deadline.
+        if was_open && state.cancelled.len() < self.options.open_requests_max {
+            state.cancelled.push(call);
+            drop(state);
+            self.wake.notify_one();
+        }
+    }
+
     pub(crate) fn broken(&self) -> CallError {
         CallError::Broken {
             addr: self.addr.clone(),
@@ -183,9 +197,9 @@ impl Node {
             // Tasks that are ready to run may be about to queue requests too: letting them go first
             // makes frames larger under load and costs nothing when the process is idle.
             tokio::task::yield_now().await;
-            while self.take(&mut requests) {
+            while let Some(cancelled) = self.take(&mut requests) {
                 silence.sent();
-                for frame in self.frames(&mut requests, &mut buffer) {
+                for frame in self.frames(&mut requests, &cancelled, &mut buffer) {
                     if link.send(frame).await.is_err() {
                         return;
                     }
@@ -201,22 +215,48 @@ impl Node {
                         tracing::warn!(addr = %self.addr, "a node is silent, closing its link");
                         return;
                     }
+                    // A reply to one request says nothing about the others.
+                    if self.lock().calls.open() > 0 {
+                        silence.sent();
+                    }
+                    if silence.sent && link.send(self.ping(&mut buffer)).await.is_err() {
+                        return;
+                    }
                 }
             }
         }
     }
 
-    /// Takes the queue; whether there is something to send in it.
-    fn take(&self, requests: &mut Vec<Request>) -> bool {
+    /// A request for a group that does not exist. A live node of any release refuses it at once, however slow its other
+    /// requests are. The reply matches no call.
+    fn ping(&self, buffer: &mut BytesMut) -> Frame {
+        let ping = Request {
+            call: u64::MAX,
+            group: u32::MAX,
+            ..Request::default()
+        };
+        message::encode(1, &ping, buffer);
+        self.close_frame(buffer)
+    }
+
+    /// Takes the queue and returns the calls to cancel; `None`: there is nothing to send.
+    fn take(&self, requests: &mut Vec<Request>) -> Option<Vec<u64>> {
         requests.clear();
         if requests.capacity() > QUEUE_KEPT {
             *requests = Vec::new();
         }
-        std::mem::swap(&mut self.lock().queue, requests);
-        !requests.is_empty()
+        let mut state = self.lock();
+        std::mem::swap(&mut state.queue, requests);
+        let cancelled = std::mem::take(&mut state.cancelled);
+        (!requests.is_empty() || !cancelled.is_empty()).then_some(cancelled)
     }
 
-    fn frames(&self, requests: &mut Vec<Request>, buffer: &mut BytesMut) -> Vec<Frame> {
+    fn frames(
+        &self,
+        requests: &mut Vec<Request>,
+        cancelled: &[u64],
+        buffer: &mut BytesMut,
+    ) -> Vec<Frame> {
         let mut frames = Vec::with_capacity(1);
         for request in requests.drain(..) {
             message::encode(1, &request, buffer);
@@ -224,6 +264,7 @@ impl Node {
                 frames.push(self.close_frame(buffer));
             }
         }
+        uint64::encode_packed(3, cancelled, buffer);
         if !buffer.is_empty() {
             frames.push(self.close_frame(buffer));
         }
@@ -305,7 +346,7 @@ impl Handler for Node {
     }
 }
 
-/// Notices a node that takes requests and never says anything: TCP alone would not for minutes.
+/// Notices a node that takes requests and answers neither them nor pings: TCP alone would not for minutes.
 struct Silence {
     heard: u64,
     sent: bool,

@@ -11,7 +11,7 @@ pub struct LinksOptions {
     pub open_bytes_max: usize,
     /// After a failed attempt to connect, requests fail at once for this long.
     pub retry_after: Duration,
-    /// A node that was sent requests and says nothing for this long is taken for lost.
+    /// A node that was sent requests and answers neither them nor pings for this long loses its link.
     pub silence_max: Duration,
 }
 

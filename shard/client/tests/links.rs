@@ -3,9 +3,10 @@
 mod support;
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_api::shard::{Get, Replies, Reply, Request, Requests, SessionProgress};
+use caucus_api::shard::{Get, List, Replies, Reply, Request, Requests, SessionProgress};
 use caucus_api::{Groups, ReplyTo, RequestBody};
 use caucus_client::{CallError, LinksOptions, NodeHandle, NodeLinks};
 use caucus_peer::{Frame, Service};
@@ -261,4 +262,57 @@ async fn requests_to_the_own_node_take_the_short_way() {
         stamp: 2,
     };
     assert_eq!(told, [expected]);
+}
+
+#[tokio::test]
+async fn a_slow_request_keeps_its_link_while_the_node_answers_pings() {
+    let mut server = Server::start().await;
+    let links = links(LinksOptions {
+        silence_max: Duration::from_secs(2),
+        ..LinksOptions::default()
+    });
+    let node = node(&links, &server);
+    let slow = node.submit(get("slow")).unwrap();
+    let (link, frame) = server.next().await;
+    // Four pings span the limit on silence.
+    for _ in 0..7 {
+        let (_, ping) = server.next().await;
+        let ping = requests(&ping).requests.remove(0);
+        assert_eq!(ping.body, None);
+        link.send_now(replies([(ping.call, 0)])).unwrap();
+    }
+    let call = requests(&frame).requests[0].call;
+    link.send_now(replies([(call, 7)])).unwrap();
+    assert_eq!(slow.await.unwrap().revision, 7);
+    // A node that ignores pings loses its link.
+    let lost = tokio::time::timeout(Duration::from_secs(60), node.submit(get("lost")).unwrap());
+    let error = lost.await.unwrap().unwrap_err();
+    assert!(matches!(error, CallError::Broken { .. }), "{error}");
+}
+
+#[tokio::test]
+async fn pages_use_their_own_link_and_are_cancelled_when_dropped() {
+    let mut server = Server::start().await;
+    let links = links(LinksOptions::default());
+    let node = node(&links, &server);
+    let _small = node.submit(get("a")).unwrap();
+    let (main, _) = server.next().await;
+    let page = node.submit(Request {
+        body: Some(RequestBody::List(List {
+            revision: 7,
+            ..List::default()
+        })),
+        ..Request::default()
+    });
+    let mut next_on_bulk = async || loop {
+        let (link, frame) = server.next().await;
+        let frame = requests(&frame);
+        let is_ping = frame.requests.iter().any(|request| request.body.is_none());
+        if link.id() != main.id() && !is_ping {
+            return frame;
+        }
+    };
+    let call = next_on_bulk().await.requests[0].call;
+    drop(page);
+    assert_eq!(next_on_bulk().await.cancelled, [call]);
 }

@@ -2,11 +2,11 @@
 //! into frames.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use caucus_api::shard::{Replies, Reply, Requests, TxnDone};
-use caucus_api::{Failure, Groups, ReplyBody};
+use caucus_api::shard::{Replies, Reply, Request, Requests, TxnDone};
+use caucus_api::{Failure, Groups, ReplyBody, ScanGuard};
 use caucus_peer::{FRAME_BYTES_MAX, Frame, Handler, Link, Service};
 use prost::Message;
 use tokio::sync::mpsc;
@@ -23,7 +23,45 @@ const ANSWER_BYTES_MAX: usize = FRAME_BYTES_MAX - 64;
 /// Takes the frames of [`Service::Shard`].
 pub struct Server {
     groups: Arc<dyn Groups>,
-    answers: Mutex<HashMap<u64, mpsc::Sender<Reply>>>,
+    sessions: Mutex<HashMap<u64, Arc<Session>>>,
+}
+
+/// The state of one link.
+struct Session {
+    link: Arc<Link>,
+    answers: mpsc::Sender<Reply>,
+    /// The open scans by call. Removing one cancels it. `None`: it is being submitted.
+    scans: Mutex<HashMap<u64, Option<ScanGuard>>>,
+}
+
+impl Session {
+    fn submit(self: Arc<Self>, groups: &dyn Groups, request: Request) {
+        if !request.is_cancellable() {
+            return groups.submit(request, Box::new(move |reply| self.answer(reply)));
+        }
+        let (call, this) = (request.call, self.clone());
+        // The reply can come before the guard does.
+        self.scans().insert(call, None);
+        let reply_to = Box::new(move |reply| {
+            this.scans().remove(&call);
+            this.answer(reply);
+        });
+        let guard = groups.submit_scan(request, reply_to);
+        if let Some(open) = self.scans().get_mut(&call) {
+            *open = Some(guard);
+        }
+    }
+
+    fn answer(&self, reply: Reply) {
+        if self.answers.try_send(reply).is_err() {
+            // The peer doesn't take its answers. It will ask again on another link.
+            self.link.close();
+        }
+    }
+
+    fn scans(&self) -> MutexGuard<'_, HashMap<u64, Option<ScanGuard>>> {
+        self.scans.lock().expect("no panic under this lock")
+    }
 }
 
 impl Server {
@@ -31,20 +69,31 @@ impl Server {
     pub fn new(groups: Arc<dyn Groups>) -> Arc<Server> {
         Arc::new(Server {
             groups,
-            answers: Mutex::new(HashMap::new()),
+            sessions: Mutex::default(),
         })
     }
 
-    fn answers_of(&self, link: &Arc<Link>) -> mpsc::Sender<Reply> {
-        let mut all = self.answers.lock().expect("no panic under this lock");
-        if let Some(answers) = all.get(&link.id()) {
-            return answers.clone();
+    fn session_of(&self, link: &Arc<Link>) -> Arc<Session> {
+        let mut all = self.sessions.lock().expect("no panic under this lock");
+        if let Some(session) = all.get(&link.id()) {
+            return session.clone();
         }
-        all.retain(|_, answers| !answers.is_closed());
+        all.retain(|_, session| !session.answers.is_closed());
         let (answers, queue) = mpsc::channel(QUEUE_REPLIES_MAX);
-        all.insert(link.id(), answers.clone());
-        tokio::spawn(send_answers(link.clone(), queue));
-        answers
+        let session = Arc::new(Session {
+            link: link.clone(),
+            answers,
+            scans: Mutex::default(),
+        });
+        all.insert(link.id(), session.clone());
+        let (link, ending) = (link.clone(), Arc::downgrade(&session));
+        tokio::spawn(async move {
+            send_answers(link, queue).await;
+            if let Some(session) = ending.upgrade() {
+                session.scans().clear();
+            }
+        });
+        session
     }
 }
 
@@ -61,18 +110,12 @@ impl Handler for Server {
         if let Some(progress) = requests.progress {
             self.groups.progress(progress);
         }
-        let answers = self.answers_of(link);
+        let session = self.session_of(link);
         for request in requests.requests {
-            let (answers, link) = (answers.clone(), link.clone());
-            self.groups.submit(
-                request,
-                Box::new(move |reply| {
-                    if answers.try_send(reply).is_err() {
-                        // The peer doesn't take its answers. It will ask again on another link.
-                        link.close();
-                    }
-                }),
-            );
+            session.clone().submit(&*self.groups, request);
+        }
+        for call in requests.cancelled {
+            session.scans().remove(&call);
         }
     }
 }

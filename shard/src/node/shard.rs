@@ -11,7 +11,7 @@ use caucus_api::placement::RulesNews;
 use caucus_api::placement::move_is::State;
 use caucus_api::placement::move_news::Step;
 use caucus_api::shard::{FindMember, MemberFound, Request, SessionProgress, Sparing, Unit};
-use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody};
+use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody, ScanGuard};
 use caucus_planted as planted;
 use caucus_raft::{Group, Host};
 use caucus_ring::{ClusterMap, GroupId, NodeId, ReplicaId};
@@ -31,7 +31,7 @@ use crate::node::handle::ReplicaHandle;
 use crate::node::lead;
 use crate::node::replicas::{find_member, follow_changes, leaves_too_soon};
 use crate::node::space;
-use crate::read::{self, Reads};
+use crate::read::{self, Reads, Scans};
 use crate::replica::Replica;
 use crate::state::{GroupState, ReplicaView};
 use crate::txn::{OtherGroups, TxnCoordinator};
@@ -106,7 +106,7 @@ struct Inner {
     revisions: Revisions,
     sessions: Arc<Sessions>,
     meters: Arc<Meters>,
-    long_reads: Arc<Semaphore>,
+    scans: Arc<Scans>,
     replicas: ArcSwap<HashMap<u32, Arc<ReplicaHandle>>>,
     /// Serializes changes of `replicas`.
     changing: Mutex<()>,
@@ -116,11 +116,12 @@ struct Inner {
 impl Shard {
     /// Follows the map and starts what it assigns to this node.
     pub fn start(parts: ShardParts) -> Shard {
+        let meters = Arc::new(Meters::new());
         let inner = Arc::new(Inner {
             revisions: Revisions::start(parts.revisions.clone(), parts.shutdown.clone()),
             sessions: Arc::new(Sessions::default()),
-            meters: Arc::new(Meters::new()),
-            long_reads: Arc::new(Semaphore::new(parts.options.long_reads_max)),
+            scans: Arc::new(Scans::new(&parts.options, &meters)),
+            meters,
             replicas: ArcSwap::default(),
             changing: Mutex::new(()),
             tasks: TaskTracker::new(),
@@ -300,7 +301,7 @@ impl Shard {
             driven: Arc::default(),
             idempotency_clock: Mutex::new(time),
             parts: PartOrder::default(),
-            long_reads: self.inner.long_reads.clone(),
+            scans: self.inner.scans.clone(),
             meters: self.inner.meters.clone(),
         });
         let txns = TxnCoordinator::new(
@@ -429,6 +430,9 @@ impl Shard {
         let leadership = handle.replica.group.leadership();
         let deadline = deadline_of(&request);
         let sparing = request.sparing();
+        if let Some(RequestBody::Write(_) | RequestBody::Get(_)) = request.body {
+            self.inner.scans.note_foreground();
+        }
         match request.body {
             // Any replica may be asked for its hash.
             Some(RequestBody::Hash(_)) => handle.hash(caller),
@@ -556,6 +560,12 @@ impl Groups for Shard {
     fn submit(&self, request: Request, reply: ReplyTo) {
         let caller = Caller::new(&request, reply);
         self.dispatch(request, caller);
+    }
+
+    fn submit_scan(&self, request: Request, reply: ReplyTo) -> ScanGuard {
+        let (caller, guard) = Caller::cancellable(&request, reply);
+        self.dispatch(request, caller);
+        guard
     }
 
     fn progress(&self, progress: SessionProgress) {

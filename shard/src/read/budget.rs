@@ -1,10 +1,12 @@
 //! The limits of a scan.
 //!
 //! A listing starts on an async worker, where most finish in microseconds. One that outgrows the inline budget starts again on
-//! a blocking thread, so that heartbeats, writes and point reads stay prompt. There it ends at its deadline.
+//! a blocking thread, so that heartbeats, writes and point reads stay prompt. There it ends at its deadline, or when its
+//! caller has gone.
 
 use caucus_engine::Error;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 /// The bytes that a scan may read on an async worker, and between two checks of its deadline.
 const STEP_BYTES: usize = 512 << 10;
@@ -16,7 +18,7 @@ const RECORD_OVERHEAD_BYTES: usize = 64;
 pub(crate) enum Interrupted {
     /// The scan is too long for an async worker.
     TooLong,
-    /// The request's deadline has passed.
+    /// The request's deadline has passed, or its caller has gone.
     Deadline,
     /// The engine failed.
     Engine(Error),
@@ -33,6 +35,7 @@ impl From<Error> for Interrupted {
 pub(crate) struct Budget {
     /// `None` on an async worker, which allows a single step.
     deadline: Option<Instant>,
+    gone: Option<CancellationToken>,
     step_bytes: usize,
 }
 
@@ -41,6 +44,7 @@ impl Budget {
     pub(crate) fn inline() -> Budget {
         Budget {
             deadline: None,
+            gone: None,
             step_bytes: 0,
         }
     }
@@ -49,8 +53,14 @@ impl Budget {
     pub(crate) fn until(deadline: Instant) -> Budget {
         Budget {
             deadline: Some(deadline),
+            gone: None,
             step_bytes: 0,
         }
+    }
+
+    /// Also ends the scan when `gone` is cancelled.
+    pub(crate) fn unless(self, gone: Option<CancellationToken>) -> Budget {
+        Budget { gone, ..self }
     }
 
     /// Accounts for one record with so many bytes of key and value.
@@ -60,10 +70,33 @@ impl Budget {
             return Ok(());
         }
         self.step_bytes = 0;
+        let is_gone = self.gone.as_ref().is_some_and(|gone| gone.is_cancelled());
         match self.deadline {
             None => Err(Interrupted::TooLong),
-            Some(deadline) if Instant::now() >= deadline => Err(Interrupted::Deadline),
+            Some(deadline) if is_gone || Instant::now() >= deadline => Err(Interrupted::Deadline),
             Some(_) => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_running_scan_ends_within_one_step_of_its_cancellation() {
+        let (gone, deadline) = (
+            CancellationToken::new(),
+            Instant::now() + Duration::from_secs(3600),
+        );
+        let mut budget = Budget::until(deadline).unless(Some(gone.clone()));
+        assert!(budget.spend(STEP_BYTES).is_ok());
+        gone.cancel();
+        assert!(matches!(
+            budget.spend(STEP_BYTES),
+            Err(Interrupted::Deadline)
+        ));
     }
 }

@@ -5,12 +5,13 @@ use caucus_api::{Failure, ReplyBody};
 use caucus_engine::keys;
 
 use super::budget::{Budget, Interrupted};
+use super::scans::Class;
 use super::{ReadJob, Reads, engine_failure, list};
 use crate::state;
 use crate::state::versions::{self, ReadAt};
 
 impl Reads {
-    /// The response and the highest revision in it; `None` if the listing must be repeated on a blocking thread.
+    /// The response and the highest revision in it; `None` if the listing is long and must wait for the scan budget.
     pub(super) fn list(
         &self,
         list: &List,
@@ -22,8 +23,18 @@ impl Reads {
             Ok(asked) => asked,
             Err(failure) => return Some(Err(failure)),
         };
-        let mut budget = match job.is_long {
-            true => Budget::until(job.deadline),
+        let (scans, is_long) = (&self.replica.scans, job.class == Class::Listing);
+        // The pages of one listing have these in common.
+        let paged = (
+            self.replica.group.id(),
+            list.revision,
+            &list.end,
+            list.keys_only,
+            list.count_only,
+        );
+        let mut budget = match is_long {
+            true => Budget::until(job.deadline).unless(job.caller.gone.clone()),
+            false if list.revision > 0 && scans.is_paged(paged) => return None,
             false => Budget::inline(),
         };
         let mut read = || {
@@ -51,6 +62,9 @@ impl Reads {
             Err(Interrupted::Deadline) => return Some(Err(Failure::Deadline { unknown: false })),
             Err(Interrupted::Engine(error)) => return Some(Err(engine_failure(error))),
         };
+        if is_long && listed.more && list.revision > 0 {
+            scans.note_paged(paged);
+        }
         // Only the listing of one directory counts as load: a scan of the whole store favours no vnode.
         if let Some(vnode) = asked.only() {
             self.replica.published.load().read(vnode, &list.start);

@@ -6,10 +6,12 @@
 //!
 //! What needs no confirmation is in `unconfirmed`.
 
+mod admission;
 mod budget;
 mod list;
 mod listing;
 mod paging;
+mod scans;
 mod unconfirmed;
 
 use std::sync::Arc;
@@ -27,6 +29,8 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 
 use self::paging::Pages;
+pub(crate) use self::scans::Scans;
+use self::scans::{Class, Permit};
 use crate::caller::Caller;
 use crate::replica::Replica;
 use crate::state::Scope;
@@ -39,8 +43,6 @@ use crate::write::inflight::{Settled, Wait};
 const ROUND_READS_MAX: usize = 4096;
 /// Reads of a group that may wait: for a thread, for what is under way on their keys, for transactions that are prepared.
 pub(crate) const WAITING_MAX: usize = 16_384;
-/// A listing of more vnodes than this gets a thread that may block.
-const VNODES_INLINE_MAX: usize = 4;
 
 /// A read that waits.
 pub(crate) struct ReadJob {
@@ -48,8 +50,9 @@ pub(crate) struct ReadJob {
     pub(crate) rules_version: u64,
     pub(crate) what: ReadRequest,
     pub(crate) deadline: Instant,
-    /// The read runs on a blocking thread. A listing that outgrows its inline budget becomes long.
-    is_long: bool,
+    class: Class,
+    /// Held while the read runs on a blocking thread.
+    permit: Option<Permit>,
 }
 
 impl ReadJob {
@@ -59,18 +62,13 @@ impl ReadJob {
         what: ReadRequest,
         deadline: Instant,
     ) -> ReadJob {
-        let is_long = match &what {
-            ReadRequest::Get(_) | ReadRequest::CheckTxn(_) => false,
-            ReadRequest::List(list) => list.vnodes.len() > 3 * VNODES_INLINE_MAX,
-            ReadRequest::Evaluate(evaluate, _) => evaluate.vnodes.len() > 3 * VNODES_INLINE_MAX,
-            ReadRequest::History(_) | ReadRequest::Replay(_) => true,
-        };
         ReadJob {
+            class: admission::class_of(&what),
+            permit: None,
             caller,
             rules_version,
             what,
             deadline,
-            is_long,
         }
     }
 }
@@ -207,10 +205,10 @@ impl Reads {
 
     fn serve_when_over(&self, job: ReadJob, wait: Wait, storage: keys::StorageId) {
         let mut job = job;
-        if wait.is_over() && !job.is_long {
+        if wait.is_over() && job.class == Class::Inline {
             match self.serve(job, storage) {
                 None => return,
-                Some(stopped) => job = stopped.job,
+                Some(Stopped::Locked(stopped, _) | Stopped::Long(stopped)) => job = stopped,
             }
         }
         let Ok(place) = self.waiting.clone().try_acquire_owned() else {
@@ -235,27 +233,29 @@ impl Reads {
 
     async fn serve_when_unlocked(&self, mut job: ReadJob, storage: keys::StorageId) {
         loop {
-            let served = if !job.is_long {
+            let served = if job.class == Class::Inline {
                 self.serve(job, storage)
             } else {
-                let permit = self.replica.long_reads.clone().acquire_owned();
-                let Ok(Ok(permit)) = tokio::time::timeout_at(job.deadline, permit).await else {
-                    return self.fail(job, Failure::Deadline { unknown: false });
+                let Some(job) = self.admit(job).await else {
+                    return;
                 };
                 // The caller is part of the job, so nobody is left without an answer if this is
                 // cancelled by the end of the runtime: then the link ends too.
                 let this = self.clone();
-                let serve = move || {
-                    let _permit = permit;
-                    this.serve(job, storage)
-                };
+                let serve = move || this.serve(job, storage);
                 run_blocking(self.replica.group.view().engine().as_ref(), serve)
                     .await
                     .unwrap_or(None)
             };
-            let Some(stopped) = served else { return };
-            job = stopped.job;
-            let Some(by) = stopped.by else { continue };
+            let by;
+            (job, by) = match served {
+                None => return,
+                Some(Stopped::Locked(locked, by)) => (locked, by),
+                Some(Stopped::Long(long)) => {
+                    job = long;
+                    continue;
+                }
+            };
             self.replica.meters.read_locked.increment(1);
             let unlocked = self.replica.published.prepared().unlocked(by);
             if tokio::time::timeout_at(job.deadline, unlocked)
@@ -280,8 +280,9 @@ impl Reads {
             .is_none()
             .then(|| self.replica.published.position());
         let highest = self.replica.published.highest();
-        if let by @ Some(_) = self.stopped_by(&job.what) {
-            return Some(Stopped { job, by });
+        if let Some(by) = self.stopped_by(&job.what) {
+            job.permit = None;
+            return Some(Stopped::Locked(job, by));
         }
         let rules_version = job.rules_version;
         let scope = self.replica.published.scope();
@@ -292,10 +293,7 @@ impl Reads {
             }
             ReadRequest::List(list) => match self.list(list, &job, storage) {
                 Some(read) => read,
-                None => {
-                    job.is_long = true;
-                    return Some(Stopped { job, by: None });
-                }
+                None => return Some(Stopped::Long(job.into_long())),
             },
             ReadRequest::History(history) => self.history(history, rules_version, storage),
             ReadRequest::CheckTxn(check) => Ok((self.txn_status(check), 0)),
@@ -319,6 +317,7 @@ impl Reads {
             }
             Ok((body, revision)) => {
                 self.replica.meters.read.increment(1);
+                job.charge(&body);
                 job.caller.answer_at(position, body, highest.max(revision));
             }
             Err(failure) => self.fail(job, failure),
@@ -333,6 +332,9 @@ impl Reads {
     }
 
     fn fail(&self, job: ReadJob, failure: Failure) {
+        if job.caller.is_gone() {
+            self.replica.meters.scans_cancelled.increment(1);
+        }
         self.replica.meters.unread.increment(1);
         job.caller.fail(failure);
     }
@@ -524,10 +526,11 @@ impl Reads {
 }
 
 /// A read that has to wait.
-struct Stopped {
-    job: ReadJob,
-    /// For this attempt; `None`: for a blocking thread.
-    by: Option<u64>,
+enum Stopped {
+    /// It waits for the prepared transaction of this attempt.
+    Locked(ReadJob, u64),
+    /// It waits for the scan budget.
+    Long(ReadJob),
 }
 
 fn survey(tree: &caucus_api::shard::Txn, view: &View<'_>) -> Result<Part, caucus_engine::Error> {

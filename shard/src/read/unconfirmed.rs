@@ -23,6 +23,7 @@ use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_raft::run_blocking;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::scans::Class;
 use super::{ReadJob, ReadRequest, Reads, engine_failure};
 use crate::caller::Caller;
 use crate::state::txn::{self, Trouble, View};
@@ -38,13 +39,12 @@ impl Reads {
     /// Answers a guess, or a read of the past: the latter once this replica has all that belongs to it.
     pub(crate) fn unconfirmed(&self, mut job: ReadJob, txns: TxnCoordinator) {
         let is_known = job.what.at().is_none_or(|at| self.has_all_to(at));
-        if is_known && !job.is_long {
+        if is_known && job.class == Class::Inline {
             let Some(long) = self.answer_unconfirmed(job) else {
                 return;
             };
             job = long;
         }
-        job.is_long = true;
         let Ok(place) = self.waiting.clone().try_acquire_owned() else {
             return self.fail(job, Failure::Busy("reads that wait".to_owned()));
         };
@@ -56,17 +56,17 @@ impl Reads {
             {
                 return this.fail(job, failure);
             }
-            let permit = this.replica.long_reads.clone().acquire_owned();
-            let Ok(Ok(permit)) = timeout_at(job.deadline, permit).await else {
-                return this.fail(job, Failure::Deadline { unknown: false });
-            };
             let engine = this.replica.group.view().engine().clone();
-            let answer = move || {
-                let _permit = permit;
-                this.answer_unconfirmed(job);
-            };
-            // Nobody is left to be answered if the runtime ends.
-            _ = run_blocking(engine.as_ref(), answer).await;
+            // A listing that turns out long takes a second turn.
+            while let Some(admitted) = this.admit(job).await {
+                let this = this.clone();
+                let answer = move || this.answer_unconfirmed(admitted);
+                // Nobody is left to be answered if the runtime ends.
+                let Ok(Some(long)) = run_blocking(engine.as_ref(), answer).await else {
+                    return;
+                };
+                job = long;
+            }
         });
     }
 
@@ -129,7 +129,7 @@ impl Reads {
     }
 
     /// Answers, unless a listing outgrows its inline budget: then the job is given back.
-    fn answer_unconfirmed(&self, job: ReadJob) -> Option<ReadJob> {
+    fn answer_unconfirmed(&self, mut job: ReadJob) -> Option<ReadJob> {
         // Where what is published belongs to: a snapshot may just be taking the place of the state.
         let storage = self.replica.published.storage();
         let is_here = || {
@@ -146,7 +146,7 @@ impl Reads {
             ReadRequest::Get(get) if get.revision > 0 => self.get(get, (when, 0), version, storage),
             ReadRequest::List(list) if list.revision > 0 => match self.list(list, &job, storage) {
                 Some(read) => read,
-                None => return Some(job),
+                None => return Some(job.into_long()),
             },
             ReadRequest::Evaluate(asked, _) if asked.guess => {
                 self.evaluate(asked, version, storage)
@@ -172,6 +172,7 @@ impl Reads {
             Ok((body, _)) => {
                 self.replica.meters.read.increment(1);
                 let revision = at.unwrap_or(job.caller.at_least);
+                job.charge(&body);
                 job.caller.answer_as_of(revision, None, body);
             }
             Err(failure) => self.fail(job, failure),

@@ -13,6 +13,7 @@ mod reads;
 mod replicas;
 mod requests;
 mod rules;
+mod scans;
 mod spared;
 mod support;
 mod transactions;

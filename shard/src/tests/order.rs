@@ -49,7 +49,7 @@ async fn writes_of_one_connection(options: Options) {
     for some in requests.chunks(7) {
         let frame = Requests {
             requests: some.to_vec(),
-            progress: None,
+            ..Requests::default()
         };
         let body = Bytes::from(frame.encode_to_vec());
         link.send(Frame::new(Service::Shard, 0, body))

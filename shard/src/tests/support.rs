@@ -31,7 +31,7 @@ use super::oracle::{Held, Oracle};
 use super::reach::Reach;
 use crate::{Activations, Options, Server, Shard, ShardParts};
 
-const NAME: &str = "shard-tests";
+pub(super) const NAME: &str = "shard-tests";
 const VNODES: u32 = 16;
 const GROUPS: u32 = 2;
 /// Nothing here takes so long.

@@ -184,9 +184,8 @@ impl WatchServer {
         let replica = self.replica.clone();
         self.replica.meters.watch_past.increment(1);
         state.work.spawn(async move {
-            let Ok(permit) = replica.long_reads.clone().acquire_owned().await else {
-                return Done::Read(reading, Err(Failure::Busy("long reads".to_owned())));
-            };
+            // Not paced: a router has one such read at a time, and all of its watches wait for it.
+            let permit = replica.scans.admit_short().await;
             let engine = replica.group.view().engine().clone();
             let read = run_blocking(engine.as_ref(), move || {
                 let _permit = permit;

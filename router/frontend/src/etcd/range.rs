@@ -6,7 +6,7 @@ use caucus_api::shard::range_read::{Order, Target};
 use caucus_api::shard::{Item, RangeRead, Ranged};
 use caucus_etcd::etcdserverpb::RangeRequest;
 use caucus_ring::Revision;
-use caucus_router::Listing;
+use caucus_router::{Listing, ReadAhead};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -105,6 +105,7 @@ pub(super) async fn many(
             Some(_) | None => break,
         }
         listing.count = false;
+        listing.read_ahead.get_or_insert_with(ReadAhead::default);
     }
     let count = match is_whole {
         true => items.len() as u64,

@@ -18,7 +18,7 @@ use caucus_etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
 use caucus_etcd::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use caucus_etcd::mvccpb::KeyValue;
 use caucus_ring::Revision;
-use caucus_router::Listing;
+use caucus_router::{Listing, ReadAhead};
 use futures::stream::{Stream, StreamExt as _, iter, unfold};
 use tokio::time::Instant;
 use tonic::{Request, Status};
@@ -153,6 +153,7 @@ impl Reading {
             revision: Some(moment.revision()),
             near: moment.near,
             count: true,
+            read_ahead: Some(ReadAhead::default()),
             ..Listing::default()
         };
         Reading {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_accounts::Access;
-use caucus_etcd::etcdserverpb::RangeRequest;
+use caucus_etcd::etcdserverpb::{RangeRequest, RangeResponse};
 use futures::future::BoxFuture;
 use prost::Message as _;
 use tonic::{Request, Status};
@@ -18,6 +18,18 @@ use super::unary::framed;
 use super::{Etcd, Patience, tree};
 use crate::access::Asks;
 use crate::metrics::EtcdCall;
+
+/// A larger response is encoded on a blocking thread: 100 MB would stall an async worker for tens of milliseconds.
+const INLINE_BYTES_MAX: usize = 2 << 20;
+
+async fn framed_range(response: RangeResponse) -> Result<Bytes, Status> {
+    let sizes = response.kvs.iter().map(|kv| kv.key.len() + kv.value.len());
+    if sizes.sum::<usize>() <= INLINE_BYTES_MAX {
+        return framed(&response);
+    }
+    let encoded = tokio::task::spawn_blocking(move || framed(&response)).await;
+    encoded.unwrap_or_else(|error| Err(Status::internal(error.to_string())))
+}
 
 impl Etcd {
     /// Answers one key, or a range; [`framed`].
@@ -57,7 +69,7 @@ impl Etcd {
             let (this, request) = (this.clone(), request.clone());
             Box::pin(async move {
                 let response = this.read_range(request, patience).await?;
-                framed(&response)
+                framed_range(response).await
             }) as BoxFuture<'_, _>
         });
         let answer = self.alike.read(question, patience.until, reading).await;

@@ -404,6 +404,7 @@ fn requests() {
     let requests = Requests {
         requests: bodies.map(request).into(),
         progress: Some(progress()),
+        cancelled: Vec::new(),
     };
     check(requests, REQUESTS);
 }

@@ -16,14 +16,14 @@ use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_api::shard::Item;
 use caucus_ring::Revision;
 use caucus_router::watch::{End as WatchEnd, WatchSpec, WatchUpdate};
-use caucus_router::{Error, Listing, Page};
+use caucus_router::{Error, Listing, Page, ReadAhead, Reason};
 use futures::StreamExt as _;
 use futures::stream::{BoxStream, unfold};
 use http::header::{CONTENT_TYPE, HeaderName};
 use http::request::Parts;
 use http::{HeaderValue, Method, Response};
-use tokio::task::JoinHandle;
-use tokio::time::{Duration, Instant, timeout, timeout_at};
+use tokio::time::{Duration, Instant, sleep, timeout, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::Frontend;
 use crate::access::Watches;
@@ -38,6 +38,10 @@ pub(super) const PARAMS: &[&str] = &["revision", "after", "from64", "timeout"];
 const CLUSTER: HeaderName = HeaderName::from_static("caucus-cluster");
 /// The most silence of a watch that has something to tell.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// A backup that has begun outlasts overload for this long on each page. The command line gives up after 60 s of silence.
+const OVERLOAD_MAX: Duration = Duration::from_secs(40);
+/// The pause after a page was rejected.
+const OVERLOAD_PAUSE: Duration = Duration::from_millis(500);
 const SILENT: &str = "a group doesn't tell its changes";
 
 /// What a backup wants to read.
@@ -125,6 +129,7 @@ impl Frontend {
                     start: wanted.from,
                     limit: PAGE_KEYS_MAX,
                     revision: Some(revision),
+                    read_ahead: Some(ReadAhead::default()),
                     ..Listing::default()
                 };
                 let mut keys = Keys {
@@ -182,8 +187,8 @@ impl Frontend {
 /// What is still to be sent.
 enum Rest {
     Page(Page, Keys),
-    /// The next page is being read.
-    Coming(JoinHandle<(Result<Page, Error>, Keys)>),
+    /// The next page is being read. The read stops when the client disconnects.
+    Coming(AbortOnDropHandle<(Result<Page, Error>, Keys)>),
     Changes(Changes),
     Nothing,
 }
@@ -196,6 +201,20 @@ struct Keys {
 }
 
 impl Keys {
+    /// Reads a page after the first, and waits while the nodes reject long listings.
+    async fn next_page(mut self) -> (Result<Page, Error>, Keys) {
+        let give_up = Instant::now() + OVERLOAD_MAX;
+        loop {
+            let page = self.page(Instant::now() + self.timeout).await;
+            let is_rejected =
+                matches!(&page, Err(error) if matches!(error.reason, Reason::Busy(_)));
+            if !is_rejected || Instant::now() >= give_up {
+                return (page, self);
+            }
+            sleep(OVERLOAD_PAUSE).await;
+        }
+    }
+
     async fn page(&mut self, deadline: Instant) -> Result<Page, Error> {
         // Any replica does: leaders have enough to do.
         self.listing.near = true;
@@ -232,10 +251,7 @@ async fn next(rest: Rest) -> Option<(Bytes, Rest)> {
     let revision = keys.listing.revision.map_or(0, |revision| revision.0);
     let rest = page.next.map(|start| {
         keys.listing.start = start;
-        tokio::spawn(async move {
-            let deadline = Instant::now() + keys.timeout;
-            (keys.page(deadline).await, keys)
-        })
+        AbortOnDropHandle::new(tokio::spawn(keys.next_page()))
     });
     let bytes: usize = page.items.iter().map(size).sum();
     let mut out = BytesMut::with_capacity(bytes + 64);

@@ -1,0 +1,65 @@
+//! Takes a read through the node's scan budget.
+
+use caucus_api::{Failure, ReplyBody};
+
+use super::scans::Class;
+use super::{ReadJob, ReadRequest, Reads};
+
+/// A read of more vnodes than this gets a thread that may block.
+const VNODES_INLINE_MAX: usize = 4;
+
+/// The class in which a read starts. A listing changes its class when it outgrows the inline budget.
+pub(super) fn class_of(request: &ReadRequest) -> Class {
+    let by_vnodes = |packed: &[u8]| match packed.len() > 3 * VNODES_INLINE_MAX {
+        true => Class::Short,
+        false => Class::Inline,
+    };
+    match request {
+        ReadRequest::Get(_) | ReadRequest::CheckTxn(_) => Class::Inline,
+        ReadRequest::List(list) => by_vnodes(&list.vnodes),
+        ReadRequest::Evaluate(evaluate, _) => by_vnodes(&evaluate.vnodes),
+        ReadRequest::History(_) | ReadRequest::Replay(_) => Class::History,
+    }
+}
+
+impl ReadJob {
+    /// Moves a listing to the class of long ones.
+    pub(super) fn into_long(self) -> ReadJob {
+        ReadJob {
+            class: Class::Listing,
+            permit: None,
+            ..self
+        }
+    }
+
+    /// Adds the response to the cost of a scan.
+    pub(super) fn charge(&mut self, response: &ReplyBody) {
+        if let Some(permit) = &mut self.permit {
+            permit.bytes = response.encoded_len();
+        }
+    }
+}
+
+impl Reads {
+    /// Waits until a read may run on a blocking thread; `None`: it was rejected or cancelled, and has been answered.
+    pub(super) async fn admit(&self, mut job: ReadJob) -> Option<ReadJob> {
+        let scans = &self.replica.scans;
+        scans.note_revision(self.replica.published.highest());
+        let gone = job.caller.gone.clone().unwrap_or_default();
+        let admitted = tokio::select! {
+            biased;
+            () = gone.cancelled() => Err(Failure::Deadline { unknown: false }),
+            admitted = scans.admit(job.class, job.deadline) => admitted,
+        };
+        match admitted {
+            Ok(permit) => {
+                job.permit = Some(permit);
+                Some(job)
+            }
+            Err(failure) => {
+                self.fail(job, failure);
+                None
+            }
+        }
+    }
+}

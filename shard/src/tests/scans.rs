@@ -1,0 +1,115 @@
+//! Long scans go through the scan budget and stop when their caller has gone.
+
+use std::sync::Arc;
+
+use caucus_api::shard::{History, Request, Requests, SessionProgress};
+use caucus_api::{Failure, Groups, ReplyTo, RequestBody, ScanGuard};
+use caucus_peer::{Frame, Handler, Link, ServerOptions, Service, serve};
+use prost::Message;
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
+
+use super::support::{Cluster, NAME, failure, keys, outcome, patient, peers, within};
+use crate::{Options, Server};
+
+#[tokio::test]
+async fn a_listing_beyond_the_inline_budget_is_complete_on_every_path() {
+    let cluster = Cluster::one().await;
+    let (value, mut revision) = ("x".repeat(300 << 10).leak(), 0);
+    for number in 0..4 {
+        let put = cluster.put(&cluster.key(1, number), value);
+        revision = outcome(cluster.ask(put).await).revision;
+    }
+    for (revision, any_replica) in [(0, false), (revision, false), (revision, true)] {
+        let mut request = cluster.list(b"/", b"0");
+        request.any_replica = any_replica;
+        if let Some(RequestBody::List(list)) = &mut request.body {
+            list.revision = revision;
+        }
+        assert_eq!(keys(cluster.ask(request).await).len(), 4);
+    }
+    cluster.end().await;
+}
+
+#[tokio::test]
+async fn a_cancelled_scan_leaves_the_queue() {
+    // Without threads, a scan waits until its deadline, which is later than the limit of this test.
+    let options = Options {
+        long_reads_max: 0,
+        ..patient()
+    };
+    let cluster = Cluster::start(1, options).await;
+    let history = cluster.request(RequestBody::History(History {
+        key: cluster.key(1, 0),
+        ..History::default()
+    }));
+    let (reply, mut answer) = oneshot::channel();
+    let shard = &cluster.nodes[&cluster.leader(1).await].shard;
+    let guard = shard.submit_scan(history, Box::new(|done| _ = reply.send(done)));
+    // Point reads pass it.
+    cluster.ask(cluster.get(&cluster.key(1, 0))).await;
+    assert!(answer.try_recv().is_err());
+    drop(guard);
+    let reply = within("the cancellation", answer).await.unwrap();
+    assert_eq!(failure(reply), Failure::Deadline { unknown: false });
+    cluster.end().await;
+}
+
+/// Groups that never answer, and hand out the token of each scan.
+struct Endless(mpsc::UnboundedSender<CancellationToken>);
+
+impl Groups for Endless {
+    fn submit(&self, request: Request, _: ReplyTo) {
+        panic!("not submitted as a scan: {request:?}");
+    }
+
+    fn submit_scan(&self, _: Request, _: ReplyTo) -> ScanGuard {
+        let gone = CancellationToken::new();
+        self.0.send(gone.clone()).unwrap();
+        Box::new(gone.drop_guard())
+    }
+
+    fn progress(&self, _: SessionProgress) {}
+}
+
+struct Ignore;
+
+impl Handler for Ignore {
+    fn frame(&self, _: &Arc<Link>, _: Frame) {}
+}
+
+#[tokio::test]
+async fn a_peer_cancels_a_scan_by_its_call_or_by_closing_the_link() {
+    let (tokens, mut scans) = mpsc::unbounded_channel();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (addr, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
+    let options = ServerOptions {
+        cluster_name: NAME.to_owned(),
+        links_max: 4,
+    };
+    let server = Server::new(Arc::new(Endless(tokens)));
+    let serving = tokio::spawn(serve(listener, options, server, stop.clone()));
+    let peer = peers(9).peer(&addr.to_string());
+    let link = peer.open(Arc::new(Ignore)).await.unwrap();
+    let scan = |call| Request {
+        call,
+        body: Some(RequestBody::History(History::default())),
+        ..Request::default()
+    };
+    let requests = Requests {
+        requests: vec![scan(1), scan(2)],
+        progress: None,
+        cancelled: vec![1, 77],
+    };
+    let frame = Frame::new(Service::Shard, 0, requests.encode_to_vec().into());
+    link.send(frame).await.unwrap();
+    let first = within("a scan", scans.recv()).await.unwrap();
+    let second = within("a scan", scans.recv()).await.unwrap();
+    within("the cancellation", first.cancelled()).await;
+    assert!(!second.is_cancelled());
+    link.close();
+    within("the end of the link", second.cancelled()).await;
+    stop.cancel();
+    serving.await.unwrap();
+}
