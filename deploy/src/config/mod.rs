@@ -101,7 +101,7 @@ pub(crate) struct Node {
 
 impl Node {
     /// Threads of the runtime.
-    pub(super) fn threads_wanted(&self) -> usize {
+    pub(crate) fn threads_wanted(&self) -> usize {
         match self.threads {
             0 => std::thread::available_parallelism().map_or(1, usize::from),
             threads => threads as usize,
