@@ -54,8 +54,7 @@ impl Usage {
             false => "run `caucus compact --keep 1h`, and set history.keep_seconds on all nodes",
         };
         let why = format!("{}; {cause}", self.summary());
-        let remedy = format!("{remedy}; `etcdctl defrag` then frees the space on a node");
-        Some(Finding::warning(CHECK, why, &remedy))
+        Some(Finding::warning(CHECK, why, remedy))
     }
 }
 

@@ -7,6 +7,7 @@
 //! ```
 
 mod cluster;
+mod conversion;
 mod finding;
 mod history;
 mod machine;

@@ -92,6 +92,8 @@ pub(super) fn examine(nodes: &[Node], is_whole: bool) -> Vec<Finding> {
     found.extend(clocks(&told));
     let samples = told.iter().map(|(number, told)| (*number, &told.span.now));
     found.extend(super::history::examine(samples));
+    let samples = told.iter().map(|(_, told)| &told.span.now);
+    found.extend(super::conversion::examine(samples));
     for check in CHECKS.iter().filter(|check| is_whole || !check.needs_all) {
         let troubles = told.iter().filter_map(|(number, told)| {
             let (severity, why, remedy) = (check.trouble)(told)?;
