@@ -10,11 +10,16 @@ import urllib.request
 from collections.abc import Sequence
 from typing import Any
 
-from machine import peak_rss_bytes
+from machine import peak_rss_bytes, settle, total_cpu_seconds
 from systems import HOST, NODES, Failed, System, fetch, free_ports
+from targets import Measurement
 
 COMMAND_TIMEOUT_S = 1800
 REQUEST_TIMEOUT_S = 60
+COMPACTED_RECORDS = "caucus_shard_compacted_records_total"
+COMPACTION_START_TIMEOUT_S = 30
+# Each replica looks for new compactions at this interval.
+COMPACTION_SPREAD_S = 5
 
 
 class Cluster(System):
@@ -105,6 +110,25 @@ class Cluster(System):
     def compact(self) -> None:
         """Discards all history."""
         self.command("compact", self.revision())
+
+    def compact_and_wait(self) -> Measurement:
+        """Replicas remove the records some seconds later. The figures run from that start until the nodes are idle."""
+        before = removed = self.metric(COMPACTED_RECORDS)
+        self.compact()
+        deadline = time.monotonic() + COMPACTION_START_TIMEOUT_S
+        while removed == before:
+            if time.monotonic() > deadline:
+                raise Failed(f"the compaction has removed no records after {COMPACTION_START_TIMEOUT_S} s")
+            begin, cpu_s = time.monotonic(), total_cpu_seconds(self)
+            time.sleep(0.25)
+            removed = self.metric(COMPACTED_RECORDS)
+        # Replicas start at different times, and a paced removal can look idle, so the count must have stopped rising too.
+        while True:
+            end = settle(self, 120)
+            time.sleep(max(0, begin + COMPACTION_SPREAD_S - time.monotonic()))
+            earlier, removed = removed, self.metric(COMPACTED_RECORDS)
+            if removed == earlier:
+                return {"seconds": end - begin, "cpu_s": total_cpu_seconds(self) - cpu_s, "records": int(removed - before)}
 
 
 def setting(text: str) -> str:

@@ -44,6 +44,7 @@ class Large:
         self.keep = keep
         self.scale: float = min(1, options.pods / PODS)
         self.load_s = max(1, round(LOAD_S * self.scale))
+        self.is_compacted = False
         self.backups = directory / "backup"
         self.cluster = Cluster("caucus", directory, binary, options.set)
         self.store = Store(binary, self.cluster, options.pods)
@@ -148,13 +149,17 @@ class Large:
                 return idle | compare(f"{state}_busy")
 
         measured = compare_idle_and_busy("uncompacted")
-        self.cluster.compact()
+        self.discard_history()
         return measured | compare_idle_and_busy("compacted")
 
     def discard_history(self) -> None:
-        """A transfer is credited with the current values only, so it must not have to copy earlier phases' history."""
-        self.store.run("update")
-        self.cluster.compact()
+        """Compacts once. A transfer is credited with the current values only, so it must not copy earlier phases' history."""
+        if not self.is_compacted:
+            # The compaction must find something to remove, whichever phases have run.
+            self.store.run("update", duration="100ms")
+            self.store.run("update")
+            self.cluster.compact_and_wait()
+            self.is_compacted = True
         machine.settle(self.cluster)
 
     def measure_move(self) -> Measurement:

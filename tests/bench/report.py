@@ -40,7 +40,7 @@ class Figure:
         def text(number: float | None, unit: str) -> str:
             if number is None:
                 return "-"
-            digits = 0 if number >= 100 or not unit else 1 if number >= 10 else 2
+            digits = 0 if number >= 100 or isinstance(number, int) else 1 if number >= 10 else 2
             return f"{number:,.{digits}f} {unit}".replace(" /", "/").strip()
 
         bound = self.bound and f"{self.bound} {'×' if self.is_ratio else self.unit}".strip()

@@ -8,6 +8,7 @@ import contextlib
 import ctypes
 import os
 import pathlib
+import random
 import re
 import signal
 import socket
@@ -21,6 +22,8 @@ NODES = 3
 HOST = "127.0.0.1"
 START_TIMEOUT_S = 90
 STOP_TIMEOUT_S = 10
+# Below Linux's ephemeral ports, which any outgoing connection can take before a server binds or while it restarts.
+PORTS = range(10_000, 32_000)
 PR_SET_PDEATHSIG = 1
 # Loaded before any fork: a child of a process with threads must not take the loader's lock.
 PRCTL = ctypes.CDLL(None).prctl
@@ -31,24 +34,21 @@ class Failed(Exception):
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that nobody listens on, asked from the system."""
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
-        for one in sockets:
-            one.bind((HOST, 0))
-        return [one.getsockname()[1] for one in sockets]
+    """Ports that are not in use."""
+    first = free_port_row(count)
+    return list(range(first, first + count))
 
 
 def free_port_row(width: int) -> int:
     """A port with `width` free ones from it on: `caucus dev` counts up from its first."""
     for _ in range(200):
-        first = free_ports(1)[0]
+        first = random.choice(PORTS)
         try:
             with contextlib.ExitStack() as stack:
                 for port in range(first, first + width):
                     stack.enter_context(socket.socket()).bind((HOST, port))
             return first
-        except (OSError, OverflowError):
+        except OSError:
             continue
     raise Failed(f"no {width} free ports in a row")
 

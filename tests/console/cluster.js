@@ -2,6 +2,7 @@
 /** A cluster of real nodes on this machine, with ports that the system has free. */
 
 import { spawn } from 'node:child_process';
+import { randomInt } from 'node:crypto';
 import { once } from 'node:events';
 import { mkdtemp, rm } from 'node:fs/promises';
 import { createServer } from 'node:net';
@@ -10,6 +11,8 @@ import { join } from 'node:path';
 
 const NODES = 3;
 const ATTEMPTS = 5;
+/** Above the ports of the Rust tests, and below the ephemeral ports that any outgoing connection can take. */
+const [PORT_MIN, PORT_MAX] = [31_200, 32_700];
 const MOVED_A_SECOND = 65_536;
 
 /** Listens, and gives what closes it again; nothing if the port is taken. @param {number} port */
@@ -27,11 +30,8 @@ async function taken(port) {
 /** The first of the ports that `caucus dev` wants: three for each node, ten apart. */
 async function freePort() {
   for (;;) {
-    const first = await taken(0);
-    if (!first) throw new Error('the system has no port');
-    const base = /** @type {import('node:net').AddressInfo} */ (first.address()).port;
-    const others = [1, 2, 10, 11, 12, 20, 21, 22].map((more) => (base + more < 65536 ? taken(base + more) : null));
-    const held = [first, ...(await Promise.all(others))];
+    const base = randomInt(PORT_MIN, PORT_MAX);
+    const held = await Promise.all([0, 1, 2, 10, 11, 12, 20, 21, 22].map((offset) => taken(base + offset)));
     for (const server of held) if (server) await new Promise((closed) => server.close(closed));
     if (held.every(Boolean)) return base;
   }

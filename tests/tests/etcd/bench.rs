@@ -48,7 +48,12 @@ fn the_pods_workload_counts_the_keys_of_each_operation() {
         let line = format!("bench pods {common} --operation {operation}");
         run_at(&cluster.endpoints(), line.as_str())
     };
-    bench("update").fails(1, &["does not exist"]);
+    let fails = |operation: &str, message: &str| {
+        let finished = bench(operation);
+        assert_eq!(finished.code, Some(1), "{finished:?}");
+        assert!(finished.stderr.contains(message), "{finished:?}");
+    };
+    fails("update", "does not exist");
     for (operation, keys_per_request, watches) in [
         ("fill --keys 5 --batch-size 1", 1, 0),
         ("fill --first-key 5 --keys 25 --batch-size 10", 10, 0),
@@ -71,7 +76,7 @@ fn the_pods_workload_counts_the_keys_of_each_operation() {
         );
         assert_eq!(count("events"), count("keys") * watches, "{report}");
     }
-    bench("fill --keys 1 --batch-size 1").fails(1, &["already exists"]);
+    fails("fill --keys 1 --batch-size 1", "already exists");
 }
 
 #[test]
