@@ -19,7 +19,7 @@ use caucus_peer::{Frame, Handler, Link, Peer, Service};
 use prost::Message;
 use prost::encoding::{message, uint64};
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::calls::{Answer, Calls};
@@ -189,7 +189,8 @@ impl Node {
         let gone = link.gone();
         tokio::pin!(gone);
         let mut silence = Silence::new(self.heard.load(Ordering::Relaxed));
-        let mut ticks = interval(self.options.silence_max / 4);
+        let period = self.options.silence_max / 4;
+        let mut ticks = interval_at(Instant::now() + period, period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut requests = Vec::new();
         let mut buffer = BytesMut::new();
