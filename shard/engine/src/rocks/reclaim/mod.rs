@@ -9,7 +9,8 @@
 //! scans would keep skipping the tombstones.
 //!
 //! While the disk is nearly full, every delete is flushed at once, and on a small disk its span is also compacted. On a large
-//! disk that compaction could need more than the reserve, so the flushes must trigger RocksDB's own.
+//! disk that compaction could need more than the reserve, so the flushes must trigger RocksDB's own. One such round over
+//! both spaces follows when the deletes of clients pause. It covers the deletes from before the disk filled up.
 
 mod blob_policy;
 mod deletions;
@@ -151,10 +152,13 @@ impl Shared {
         while !self.wait(pause) {
             let mut queue = self.lock();
             let deletions = std::mem::take(&mut queue.deletions);
-            let urgent = std::mem::take(&mut queue.urgent);
+            let mut urgent = std::mem::take(&mut queue.urgent);
             drop(queue);
             let now = started.elapsed();
             policy.observe(now, deletions, self.logged_bytes.swap(0, Relaxed));
+            if store.is_low() && policy.take_low_space_sweep(now) {
+                urgent = Space::ALL.map(|_| Some(Span::all()));
+            }
             pause = TICK;
             if urgent.iter().any(Option::is_some) {
                 self.work(|| steps::reclaim_urgently(store, urgent));
