@@ -22,7 +22,10 @@ pub fn corrupt_value(node: &Path, value: &str) -> String {
     panic!("no table holds the value");
 }
 
-/// 16 KiB that do not compress, so that each value is in a block of its own, as it was written.
+/// The size of [`incompressible`]: small enough for a table, and ten such values fill a block.
+pub const INCOMPRESSIBLE_BYTES: usize = 960;
+
+/// A value that does not compress, so that its block is stored as it was written.
 pub fn incompressible(number: u64) -> String {
     let mut state = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let word = |_| {
@@ -31,5 +34,5 @@ pub fn incompressible(number: u64) -> String {
         state ^= state << 17;
         format!("{state:016x}")
     };
-    (0..1024).map(word).collect()
+    (0..INCOMPRESSIBLE_BYTES / 16).map(word).collect()
 }

@@ -58,6 +58,11 @@ fn a_full_disk_refuses_writes_and_serves_the_rest() {
         assert_eq!(answer.status, 200, "{}", answer.text());
         assert_eq!(kv::get(&mut client, &filler(number)), None);
     }
+    // The history holds the deleted values until it is compacted.
+    let listing = client.post("/v3/kv/range", &json!({"key": "AA=="})).done();
+    let revision = listing["header"]["revision"].as_str().expect("a revision");
+    let compaction = json!({"revision": revision.parse::<u64>().expect("a number")});
+    settled(|| Ok(client.post("/v1/compact", &compaction))).done();
     let last = await_room(&mut client, written) - 1;
     for node in cluster.nodes() {
         let found = kv::get(&mut cluster.client(node), &filler(last));

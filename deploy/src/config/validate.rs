@@ -473,7 +473,10 @@ mod tests {
             ),
             ("raft.append_bytes_max=0", "raft.append_bytes_max"),
             ("raft.log_bytes_kept=67108864", "raft.log_bytes_kept"),
-            ("raft.snapshot_bytes_per_second=128", "raft.snapshot_bytes"),
+            (
+                "raft.snapshot_bytes_per_second=128",
+                "raft.snapshot_bytes_per_second",
+            ),
             (
                 "storage.write_buffers_bytes=1",
                 "storage.write_buffers_bytes",

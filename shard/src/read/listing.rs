@@ -1,15 +1,18 @@
 //! Serves a listing from a snapshot of the replica's state.
 
-use caucus_api::shard::List;
+use std::sync::Arc;
+
+use caucus_api::shard::{List, Listed};
 use caucus_api::{Failure, ReplyBody};
 use caucus_engine::keys;
+use caucus_ring::VnodeSet;
 
 use super::budget::{Budget, Interrupted};
 use super::scans::Class;
 use super::{ReadJob, Reads, engine_failure, list};
-use crate::state;
 use crate::state::range_scan::{FirstKeys, KeyRange};
 use crate::state::versions::{self, ReadAt};
+use crate::state::{self, Scope};
 
 impl Reads {
     /// The response and the highest revision in it; `None` if the listing is long and must wait for the scan budget.
@@ -38,36 +41,7 @@ impl Reads {
             false if list.revision > 0 && scans.is_paged(paged) => return None,
             false => Budget::inline(),
         };
-        let mut read = || {
-            let snapshot = self.replica.group.view().engine().snapshot();
-            let snapshot = snapshot.as_ref();
-            // After the snapshot: it then names every vnode that holds keys in it.
-            let occupied = asked.intersection(&self.replica.published.occupied());
-            let when = match job.what.when() {
-                // Nothing in the snapshot is newer, so the current records are the ones. The published revision lags.
-                ReadAt::Revision(at) if state::highest(snapshot, storage)? <= at => ReadAt::Now,
-                when => when,
-            };
-            let scan = |list: &List, known: &mut FirstKeys| {
-                let range = KeyRange {
-                    reader: snapshot,
-                    storage,
-                    vnodes: &occupied,
-                    start: &list.start,
-                    end: &list.end,
-                    when,
-                    routing: scope.routing.as_ref(),
-                };
-                list::list(range, list, known, &mut budget)
-            };
-            let mut listed = self.pages.list((&scope, storage), list, scan)?;
-            if let Some(vnode) = asked.only().filter(|_| !list.beside.is_empty()) {
-                let found = versions::get(snapshot, storage, vnode, &list.beside, when)?;
-                listed.beside = found.map(Box::new);
-            }
-            Ok(listed)
-        };
-        let mut listed = match read() {
+        let mut listed = match self.read_page((&scope, storage), &asked, (list, job), &mut budget) {
             Ok(listed) => listed,
             Err(Interrupted::TooLong) => return None,
             Err(Interrupted::Deadline) => return Some(Err(Failure::Deadline { unknown: false })),
@@ -85,5 +59,41 @@ impl Reads {
         let records = records.chain(listed.beside.as_deref());
         let revision = records.map(|record| record.mod_revision).max();
         Some(Ok((ReplyBody::Listed(listed), revision.unwrap_or(0))))
+    }
+
+    fn read_page(
+        &self,
+        (scope, storage): (&Arc<Scope>, keys::StorageId),
+        asked: &VnodeSet,
+        (list, job): (&List, &ReadJob),
+        budget: &mut Budget,
+    ) -> Result<Listed, Interrupted> {
+        let snapshot = self.replica.group.view().engine().snapshot();
+        let snapshot = snapshot.as_ref();
+        // After the snapshot: it then names every vnode that holds keys in it.
+        let occupied = asked.intersection(&self.replica.published.occupied());
+        let when = match job.what.when() {
+            // Nothing in the snapshot is newer, so the current records are the ones. The published revision lags.
+            ReadAt::Revision(at) if state::highest(snapshot, storage)? <= at => ReadAt::Now,
+            when => when,
+        };
+        let scan = |list: &List, known: &mut FirstKeys| {
+            let range = KeyRange {
+                reader: snapshot,
+                storage,
+                vnodes: &occupied,
+                start: &list.start,
+                end: &list.end,
+                when,
+                routing: scope.routing.as_ref(),
+            };
+            list::list(range, list, known, budget)
+        };
+        let mut listed = self.pages.list((scope, storage), list, scan)?;
+        if let Some(vnode) = asked.only().filter(|_| !list.beside.is_empty()) {
+            let found = versions::get(snapshot, storage, vnode, &list.beside, when)?;
+            listed.beside = found.map(Box::new);
+        }
+        Ok(listed)
     }
 }

@@ -1,4 +1,4 @@
-//! The stored form of a user's record: inline, or as a head whose value is stored separately (format level 7).
+//! Key-value separation (format level 7): a record is stored inline, or as a head whose value is stored separately.
 //!
 //! ```text
 //!  inline   Record

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use caucus_tests::corruption::incompressible;
+use caucus_tests::corruption::{INCOMPRESSIBLE_BYTES, incompressible};
 use caucus_tests::http::Client;
 use caucus_tests::kv::{self, encoded};
 use caucus_tests::load::Load;
@@ -208,7 +208,8 @@ fn transfer(addresses: &[String], told: &Arc<Mutex<Told>>) -> Turn {
 fn fill_logs(addresses: &[String], filling: &Arc<Filling>) -> Turn {
     let (mut clients, mut turn) = (Clients::new(addresses), 0_u64);
     let filling = filling.clone();
-    let value: String = (0..LARGE_BYTES as u64 >> 14).map(incompressible).collect();
+    let pieces = (LARGE_BYTES / INCOMPRESSIBLE_BYTES) as u64;
+    let value: String = (0..pieces).map(incompressible).collect();
     let value = json!(value);
     Box::new(move || {
         turn += 1;

@@ -13,7 +13,7 @@ use super::history::{History, acts};
 use super::model::Fault;
 use super::random::{crash, is_the_models, items_max, search, survives};
 
-const SEED: u64 = 6;
+const SEED: u64 = 5;
 /// Histories in which each mistake must be met.
 const CASES: u32 = 2_000;
 

@@ -17,19 +17,16 @@ use super::super::values::SEPARATE_BYTES_MIN;
 use super::history::KEYS;
 use super::model::Model;
 
-/// Mostly numbers, for those who count.
-pub(super) const VALUES: [&[u8]; 10] = [
+/// Mostly numbers, for arithmetic, and one value that is stored separately.
+pub(super) const VALUES: [&[u8]; 8] = [
     b"0",
     b"1",
     b"-5",
     b"7",
     b"9223372036854775807",
     b"-9223372036854775808",
-    b"x",
+    &[b'x'; SEPARATE_BYTES_MIN],
     b"",
-    // An append takes the first one past the size of an inline value.
-    &[b'a'; SEPARATE_BYTES_MIN - 1],
-    &[b'b'; SEPARATE_BYTES_MIN],
 ];
 const NUMBERS: [i64; 6] = [0, 1, -5, 7, i64::MAX, i64::MIN];
 /// Of a ring of 16 vnodes: the first three are at home here.

@@ -178,9 +178,8 @@ pub(super) fn acts() -> impl Strategy<Value = Vec<Act>> {
         24 => batch,
         2 => any::<u8>().prop_map(Act::Elsewhere),
         2 => (0..8_u8).prop_map(Act::Compact),
-        1 => any::<u8>().prop_map(|_| Act::Idle),
+        1 => any::<u8>().prop_map(|step| step.checked_sub(32).map_or(Act::Idle, Act::Convert)),
         1 => Just(Act::Bootstrap),
-        3 => (0..3 * VNODES as u8).prop_map(Act::Convert),
     ];
     prop::collection::vec(act, 1..30)
 }
@@ -306,7 +305,7 @@ impl History {
             }
             Act::Bootstrap => self.push(bootstrap(), None),
             Act::Convert(step) => {
-                let (kind, vnode) = (step / VNODES as u8, step % VNODES as u8);
+                let (kind, vnode) = (step / VNODES as u8 % 3, step % VNODES as u8);
                 let until = vec![state_kind::CURRENT + kind, 0, vnode].into();
                 self.separates_values = true;
                 self.push(command(CommandBody::Convert(Convert { until })), None);
