@@ -26,6 +26,7 @@ SHARED_PHASES = ["page", "list", "update"]
 PHASES = [*SHARED_PHASES, "overload", "age", "move", "backup", "rebuild", "restore", "reclaim"]
 WRITES_PER_S = 500
 LISTERS = 8
+OVERLOAD_TURNS = 5
 # The next three are for `PODS`, and scale with `--pods`.
 DELETED_KEYS = 200_000
 OVERWRITTEN_BYTES = 500_000_000
@@ -114,17 +115,25 @@ class Large:
                 "rss_mib_max": max(map(machine.peak_rss_bytes, store.system.pids())) / MEBIBYTE}
 
     def measure_overload(self) -> Measurement:
+        """The two states alternate, and the medians count: a flush or a compaction dominates the p99 of any turn that it falls into."""
         def writes() -> Measurement:
             with self.store.background("update", rate=WRITES_PER_S, clients=3) as measured:
-                time.sleep(self.load_s)
+                time.sleep(self.load_s / 5)
             return measured
 
-        alone = writes()
-        with self.store.background("list", clients=LISTERS) as lists:
-            beside = writes()
-        return {"p99_ms_alone": latency_ms(alone, "p99"), "p99_ms": latency_ms(beside, "p99"),
-                "failed_writes": alone["errors"] + beside["errors"], "failed_lists": lists["errors"],
-                "listed_keys_per_s": lists["keys"] / lists["duration_s"]}
+        def median_p99_ms(turns: list[Measurement]) -> float:
+            return statistics.median(latency_ms(turn, "p99") for turn in turns)
+
+        alone, beside, lists = [], [], []
+        for _ in range(OVERLOAD_TURNS):
+            alone.append(writes())
+            with self.store.background("list", clients=LISTERS) as listed:
+                beside.append(writes())
+            lists.append(listed)
+        return {"p99_ms_alone": median_p99_ms(alone), "p99_ms": median_p99_ms(beside),
+                "failed_writes": sum(turn["errors"] for turn in alone + beside),
+                "failed_lists": sum(turn["errors"] for turn in lists),
+                "listed_keys_per_s": statistics.median(turn["keys"] / turn["duration_s"] for turn in lists)}
 
     def measure_age(self) -> Measurement:
         """The three directories share a vnode. The live key of the aged one sorts after its deleted keys."""

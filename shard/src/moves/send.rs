@@ -32,13 +32,11 @@ const NO_SPACE_PAUSE: Duration = Duration::from_secs(10);
 const LEASES_MAX: usize = 500;
 /// Parts that are on their way at a time while the vnodes stand still.
 const PARTS_MAX: usize = 4;
-/// See [`Pace`].
-const RESTS: u32 = 4;
 /// The longest rest.
 const REST_MAX: Duration = Duration::from_secs(1);
 
-/// The speed of what is sent while the vnodes are served. Clients write to the same disks, and all that a part takes longer than
-/// the quickest one did they wait too: so the next part waits for a multiple of it.
+/// The pace of a copy while the vnodes are served. Clients write to the same disks, so the time by which a part exceeds the
+/// quickest one has delayed them too. The next part waits for as long again.
 struct Pace {
     next: Instant,
     quickest: Duration,
@@ -55,7 +53,7 @@ impl Pace {
     /// A part was answered.
     fn note(&mut self, took: Duration) {
         self.quickest = self.quickest.min(took);
-        let rest = (RESTS * (took - self.quickest)).min(REST_MAX);
+        let rest = (took - self.quickest).min(REST_MAX);
         self.next = self.next.max(Instant::now() + rest);
     }
 

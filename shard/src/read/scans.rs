@@ -7,8 +7,8 @@
 //! ```
 //!
 //! Each class has its own threads, so a watch that catches up never waits for a listing. A node is *busy* while it serves writes
-//! or point reads. A scan on a busy node delays the next one of its class by its own duration and by a time for each byte of its
-//! response. The latter stands for the work on async workers that follows: links, the router's merge and the protocol's encoding.
+//! or point reads. A scan on a busy node is charged twice its duration and a time for each byte of its response, and scans wait
+//! while the charges exceed a burst. The latter stands for the work on async workers that follows: links, the router's merge and the protocol's encoding.
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
@@ -60,7 +60,8 @@ struct Rate {
 const LISTINGS: Rate = Rate {
     bytes_per_second: 128 << 20,
     gap: Duration::from_millis(8),
-    burst: Duration::ZERO,
+    // One request may take a count and a few pages.
+    burst: Duration::from_millis(150),
 };
 /// Higher than any write rate, or a watch would never catch up.
 const HISTORY: Rate = Rate {
@@ -261,7 +262,9 @@ impl Queue {
         }
         let (pace, gap) = (lock(&self.pace), self.rate.gap / self.cores);
         let gap_end = pace.last_start.map(|start| start + gap);
-        let pause_end = pace.pause_end.filter(|end| *end > now + self.rate.burst);
+        let pause_end = pace
+            .pause_end
+            .and_then(|end| end.checked_sub(self.rate.burst));
         gap_end.max(pause_end).filter(|start| *start > now)
     }
 
@@ -272,9 +275,9 @@ impl Queue {
         let mut delay = elapsed / self.threads_max;
         if is_busy {
             let seconds = bytes as f64 / f64::from(self.rate.bytes_per_second);
-            let pause = (elapsed + Duration::from_secs_f64(seconds)) / self.cores;
+            let pause = (2 * elapsed + Duration::from_secs_f64(seconds)) / self.cores;
             pace.pause_end = Some(pace.pause_end.map_or(now, |end| end.max(now)) + pause);
-            delay += pause;
+            delay = delay.max(pause);
         }
         pace.delay = (pace.delay * 7 + delay) / 8;
     }

@@ -47,8 +47,8 @@ async fn listings_on_a_busy_node_share_one_rate_in_turn() {
         }
     };
     join_all((0..8).map(client)).await;
-    // 256 MiB at 128 MiB/s.
-    assert!((1950..2100).contains(&start.elapsed().as_millis()));
+    // 256 MiB at 128 MiB/s, less the burst.
+    assert!((1800..1950).contains(&start.elapsed().as_millis()));
     for round in lock(&order).chunks(8) {
         assert_eq!(round, [0, 1, 2, 3, 4, 5, 6, 7]);
     }
@@ -62,7 +62,16 @@ async fn a_scan_without_output_is_charged_its_duration() {
     sleep(Duration::from_millis(100)).await;
     drop(permit);
     scans.admit(Class::Listing, start + LONG).await.unwrap();
-    assert_eq!(start.elapsed(), Duration::from_millis(200));
+    assert_eq!(start.elapsed(), Duration::from_millis(300) - LISTINGS.burst);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_pages_of_one_request_fit_into_the_burst() {
+    let (scans, start) = (scans(), Instant::now());
+    for _ in 0..3 {
+        busy_page(&scans, LONG).await.unwrap();
+    }
+    assert_eq!(start.elapsed(), 2 * LISTINGS.gap);
 }
 
 #[tokio::test(start_paused = true)]
