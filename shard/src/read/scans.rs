@@ -8,7 +8,8 @@
 //!
 //! Each class has its own threads, so a watch that catches up never waits for a listing. A node is *busy* while it serves writes
 //! or point reads. A scan on a busy node is charged twice its duration and a time for each byte of its response, and scans wait
-//! while the charges exceed a burst. The latter stands for the work on async workers that follows: links, the router's merge and the protocol's encoding.
+//! while the charges exceed a burst. The time per byte stands for the work on async workers that follows: links, the router's
+//! merge and the protocol's encoding.
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
