@@ -20,6 +20,8 @@ const PACKED_BYTES_MAX: usize = VALUE_BYTES / 4 + 100;
 /// A head with its engine key.
 const HEAD_BYTES_MAX: usize = 80;
 
+type Operation = fn(&mut Pods);
+
 /// Asserts that an operation does the same work at both sizes, and returns the work at the larger one.
 #[track_caller]
 fn constant(stores: &mut [Pods; 2], operation: impl Fn(&mut Pods)) -> Work {
@@ -45,7 +47,7 @@ fn only(operation: TxnOp) -> Txn {
 #[test]
 fn a_write_stores_its_value_once_and_never_copies_the_old_one() {
     let mut stores = SIZES.map(Pods::with);
-    let writes: [(fn(&mut Pods), usize, usize); 5] = [
+    let writes: [(Operation, usize, usize); 5] = [
         (
             |p| _ = p.write(key(9999), WriteAction::Put(put(value(1)))),
             0,
