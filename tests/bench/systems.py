@@ -221,14 +221,12 @@ class Caucus(System):
         self.tuned = tuned
         self.binary = binary
         self.groups = groups
-        self.settings: list[str] = []
 
     def start(self) -> None:
         first = free_port_row(self.PORT_STEP * (NODES + 1))
         groups = ["--groups", str(self.groups)] if self.groups else []
         threads = ["--set", f"node.threads={self.threads}"] if self.threads else []
         tuning = ["--set", "node.huge_pages=true"] if self.tuned else []
-        tuning += [word for setting in self.settings for word in ("--set", setting)]
         log = self.spawn("dev", [
             str(self.binary), "dev", "--nodes", str(NODES), *groups, *threads, *tuning,
             "--port", str(first), "--data-dir", str(self.directory / "nodes")])
