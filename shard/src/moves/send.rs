@@ -32,6 +32,8 @@ const NO_SPACE_PAUSE: Duration = Duration::from_secs(10);
 const LEASES_MAX: usize = 500;
 /// Parts that are on their way at a time while the vnodes stand still.
 const PARTS_MAX: usize = 4;
+/// The interval of progress messages in the log.
+const REPORT_EVERY: Duration = Duration::from_secs(10);
 /// The longest rest.
 const REST_MAX: Duration = Duration::from_secs(1);
 
@@ -268,8 +270,13 @@ impl<'a> Sender<'a> {
 
     /// One pass; the bytes that it told.
     async fn pass(&mut self, mut told: Departure) -> Result<(Departure, usize), Failure> {
-        let mut bytes = 0;
+        let (mut bytes, mut report_at) = (0, Instant::now() + REPORT_EVERY);
         loop {
+            if Instant::now() >= report_at {
+                let (number, to_group) = (self.number, self.known.to.0);
+                tracing::info!(number, to_group, copied_bytes = bytes, "moving vnodes");
+                report_at = Instant::now() + REPORT_EVERY;
+            }
             let engine = self.mover.replica.group.view().engine().clone();
             let read = move || {
                 let part = told.read();
