@@ -50,7 +50,7 @@ impl Default for Options {
             ask_timeout: Duration::from_millis(50),
             idempotency_window: Duration::from_secs(3600),
             idempotency_keys_max: 100_000,
-            move_bytes_per_second: 64 << 20,
+            move_bytes_per_second: 128 << 20,
         }
     }
 }
