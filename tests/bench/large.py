@@ -115,7 +115,7 @@ class Large:
                 "rss_mib_max": max(map(machine.peak_rss_bytes, store.system.pids())) / MEBIBYTE}
 
     def measure_overload(self) -> Measurement:
-        """The two states alternate, and the medians count: a flush or a compaction dominates the p99 of any turn that it falls into."""
+        """The two states alternate, and the medians count: a flush or a compaction dominates the p99 of its turn."""
         def writes() -> Measurement:
             with self.store.background("update", rate=WRITES_PER_S, clients=3) as measured:
                 time.sleep(self.load_s / 5)
