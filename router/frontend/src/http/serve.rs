@@ -123,35 +123,59 @@ async fn accept_all(
     let permits = Arc::new(Semaphore::new(options.connections_max));
     let tasks = TaskTracker::new();
     let open = gauge!(HTTP_CONNECTIONS);
+    let grace_ended = CancellationToken::new();
+    let serve = |(stream, address, permit): Accepted| {
+        open.increment(1.0);
+        let (front, builder, options) = (front.clone(), builder.clone(), options.clone());
+        let open = open.clone();
+        // Tokens of its own: asking the shared ones at every wake-up would meet all other
+        // connections at their locks.
+        let ends = (shutdown.child_token(), grace_ended.child_token());
+        tasks.spawn(async move {
+            serve_connection((stream, address), front, &builder, &options, ends).await;
+            open.decrement(1.0);
+            drop(permit);
+        });
+    };
     loop {
         let accepted = tokio::select! {
             () = shutdown.cancelled() => break,
             accepted = accept(&listener, &permits) => accepted,
         };
-        let (stream, address, permit) = match accepted {
-            Ok(accepted) => accepted,
+        match accepted {
+            Ok(accepted) => serve(accepted),
             Err(error) => {
                 // Usually: out of file descriptors. Others are being closed meanwhile.
                 tracing::warn!(%error, "cannot accept a client connection");
                 sleep(Duration::from_millis(50)).await;
-                continue;
             }
-        };
-        open.increment(1.0);
-        let (front, builder, options) = (front.clone(), builder.clone(), options.clone());
-        let open = open.clone();
-        // A token of its own: asking the shared one at every wake-up would meet all other
-        // connections at its lock.
-        let shutdown = shutdown.child_token();
-        tasks.spawn(async move {
-            serve_connection((stream, address), front, &builder, &options, shutdown).await;
-            open.decrement(1.0);
-            drop(permit);
-        });
+        }
     }
-    drop(listener);
+    close(listener, &permits).into_iter().for_each(serve);
     tasks.close();
+    _ = timeout(FIRST_REQUEST_GRACE, tasks.wait()).await;
+    grace_ended.cancel();
     tasks.wait().await;
+}
+
+/// At shutdown, a new connection has this long to send its first request. A client can repeat a write after a refused
+/// connection, but not after a reset one.
+const FIRST_REQUEST_GRACE: Duration = Duration::from_millis(250);
+
+type Accepted = (TcpStream, SocketAddr, OwnedSemaphorePermit);
+
+/// Closes the listener, and returns the connections in its backlog, which the kernel would reset.
+fn close(listener: TcpListener, permits: &Arc<Semaphore>) -> Vec<Accepted> {
+    let Ok(listener) = listener.into_std() else {
+        return Vec::new();
+    };
+    let next = || {
+        let permit = permits.clone().try_acquire_owned().ok()?;
+        let (stream, address) = listener.accept().ok()?;
+        stream.set_nonblocking(true).ok()?;
+        Some((TcpStream::from_std(stream).ok()?, address, permit))
+    };
+    std::iter::from_fn(next).collect()
 }
 
 fn builder(options: &HttpOptions) -> Builder<TokioExecutor> {
@@ -179,7 +203,7 @@ fn builder(options: &HttpOptions) -> Builder<TokioExecutor> {
 pub(crate) async fn accept(
     listener: &TcpListener,
     permits: &Arc<Semaphore>,
-) -> io::Result<(TcpStream, SocketAddr, OwnedSemaphorePermit)> {
+) -> io::Result<Accepted> {
     let permit = permits.clone().acquire_owned().await;
     let permit = permit.map_err(|_| io::Error::other("the server is closed"))?;
     let (stream, address) = listener.accept().await?;
@@ -222,10 +246,10 @@ async fn serve_connection(
     front: Arc<Front>,
     builder: &Builder<TokioExecutor>,
     options: &HttpOptions,
-    shutdown: CancellationToken,
+    (shutdown, grace_ended): (CancellationToken, CancellationToken),
 ) {
     let door = (&options.door, options.header_read_timeout);
-    let Some((stream, peer)) = enter(accepted, door, &shutdown).await else {
+    let Some((stream, peer)) = enter(accepted, door, &grace_ended).await else {
         return;
     };
     let peer = Arc::new(peer);
@@ -246,10 +270,16 @@ async fn serve_connection(
         }
     });
     let mut connection = pin!(builder.serve_connection(stream, service));
+    let closing = async {
+        shutdown.cancelled().await;
+        if !calls.have_begun() {
+            grace_ended.cancelled().await;
+        }
+    };
     let is_idle = tokio::select! {
         biased;
         ended = connection.as_mut() => return ended_with(ended),
-        () = shutdown.cancelled() => false,
+        () = closing => false,
         () = calls.idle(options.header_read_timeout) => true,
     };
     connection.as_mut().graceful_shutdown();
