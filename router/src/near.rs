@@ -134,7 +134,13 @@ impl Router {
         if found.common > 0 {
             let table = self.table();
             let groups = table.map_or_else(Vec::new, |table| groups_of(&table, spans));
-            return Ok(Some(Revision(found.common_of(&groups))));
+            // The first successful round may have begun before a read that was answered without one.
+            let near = &self.shared.near;
+            if near.was_sent_on.swap(false, Ordering::Relaxed) {
+                near.lowest.fetch_max(self.highest().0, Ordering::Relaxed);
+            }
+            let floor = near.lowest.load(Ordering::Relaxed);
+            return Ok(Some(Revision(found.common_of(&groups).max(floor))));
         }
         match found.ended == 0 || found.has_oracle {
             true => {
