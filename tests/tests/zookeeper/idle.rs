@@ -47,9 +47,24 @@ fn idle_clients_keep_their_connections_and_sessions() {
     let mut cluster = Cluster::start(options);
     parts!(
         run(built_in_znodes_have_empty_data(&cluster)),
+        run(close_always_gets_a_response(&cluster)),
         all_clients_idle(&cluster, &jars),
         run(a_session_outlives_its_node(&mut cluster)),
     );
+}
+
+/// Sessions close continuously, so each round of background renewals finds some whose lease was just revoked.
+async fn close_always_gets_a_response(cluster: &Cluster) {
+    let closer = |node| async move {
+        let stopwatch = Stopwatch::start();
+        while stopwatch.elapsed() < Duration::from_secs(3) {
+            let mut client = connect(cluster, node, SESSION_MS).await;
+            let reply = client.call(Request::Close).await;
+            let reply = reply.expect("the response precedes the end of the connection");
+            assert_eq!(reply.answer, Ok(Answer::Empty));
+        }
+    };
+    futures::future::join_all((0..24).map(|number| closer(1 + number % 3))).await;
 }
 
 async fn connect(cluster: &Cluster, node: u32, timeout_ms: i32) -> Client {

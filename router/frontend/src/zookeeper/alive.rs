@@ -77,15 +77,20 @@ impl Place {
         let renewal = tokio::spawn(async move { tree.renew(&[session], now).await });
         _ = timeout(self.delay_max, renewal).await;
     }
-}
 
-impl Drop for Place {
-    fn drop(&mut self) {
+    /// Stops renewing the session. The end of its lease then no longer closes the connection.
+    pub(super) fn release(&self) {
         let mut open = self.tree.sessions.lock();
         let kept = open.get(&self.session);
         if kept.is_some_and(|kept| kept.connection == self.connection) {
             open.remove(&self.session);
         }
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.release();
     }
 }
 

@@ -135,6 +135,10 @@ impl Talk {
             if self.run.is_none()
                 && let Some(run) = pipeline::next(&mut self.queue)
             {
+                // A concurrent renewal would find the lease revoked, and close the connection before the response.
+                if matches!(&run, pipeline::Run::Alone(only) if only.request == Request::Close) {
+                    self.place.release();
+                }
                 self.run = Some(self.client.clone().run(run, self.seen));
                 self.begun = Instant::now();
             }
