@@ -2,6 +2,7 @@
 
 use caucus_api::{Failure, ReplyBody};
 
+use super::budget::Budget;
 use super::scans::Class;
 use super::{ReadJob, ReadRequest, Reads};
 
@@ -29,6 +30,14 @@ impl ReadJob {
             class: Class::Listing,
             permit: None,
             ..self
+        }
+    }
+
+    /// The work that a scan may do in its current class.
+    pub(super) fn budget(&self) -> Budget {
+        match self.class {
+            Class::Listing => Budget::until(self.deadline).unless(self.caller.gone.clone()),
+            Class::Inline | Class::Short | Class::History => Budget::inline(),
         }
     }
 

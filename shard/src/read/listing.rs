@@ -36,11 +36,10 @@ impl Reads {
             list.keys_only,
             list.count_only,
         );
-        let mut budget = match is_long {
-            true => Budget::until(job.deadline).unless(job.caller.gone.clone()),
-            false if list.revision > 0 && scans.is_paged(paged) => return None,
-            false => Budget::inline(),
-        };
+        if !is_long && list.revision > 0 && scans.is_paged(paged) {
+            return None;
+        }
+        let mut budget = job.budget();
         let mut listed = match self.read_page((&scope, storage), &asked, (list, job), &mut budget) {
             Ok(listed) => listed,
             Err(Interrupted::TooLong) => return None,

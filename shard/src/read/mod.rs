@@ -8,8 +8,10 @@
 
 mod admission;
 pub(crate) mod budget;
+mod evaluation;
 pub(crate) mod list;
 mod listing;
+mod metered;
 pub(crate) mod paging;
 mod scans;
 mod unconfirmed;
@@ -18,8 +20,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_api::shard::{
-    Changes, CheckTxn, Evaluate, Followed, Found, Get, History, List, Part, Record, Replay,
-    TxnDone, TxnStatus,
+    Changes, CheckTxn, Evaluate, Followed, Found, Get, History, List, Record, Replay, TxnStatus,
 };
 use caucus_api::{Failure, ReplyBody, limits};
 use caucus_engine::keys;
@@ -34,7 +35,7 @@ use self::scans::{Class, Permit};
 use crate::caller::Caller;
 use crate::replica::Replica;
 use crate::state::Scope;
-use crate::state::txn::{self, ReadWriteSet, Trouble, View};
+use crate::state::txn::ReadWriteSet;
 use crate::state::versions::{self, Needs, ReadAt};
 use crate::watch;
 use crate::write::inflight::{Settled, Wait};
@@ -297,7 +298,13 @@ impl Reads {
             },
             ReadRequest::History(history) => self.history(history, rules_version, storage),
             ReadRequest::CheckTxn(check) => Ok((self.txn_status(check), 0)),
-            ReadRequest::Evaluate(evaluate, _) => self.evaluate(evaluate, rules_version, storage),
+            ReadRequest::Evaluate(evaluate, set) => {
+                let budget = set.has_ranges().then(|| job.budget());
+                match self.evaluate(evaluate, budget, rules_version, storage) {
+                    Some(read) => read,
+                    None => return Some(Stopped::Long(job.into_long())),
+                }
+            }
             ReadRequest::Replay(replay) => self.replay(replay, rules_version),
         };
         // After the data was read: what was compacted meanwhile may be missing in it.
@@ -470,60 +477,6 @@ impl Reads {
             },
         })
     }
-
-    fn evaluate(
-        &self,
-        asked: &Evaluate,
-        rules_version: u64,
-        storage: keys::StorageId,
-    ) -> Result<(ReplyBody, u64), Failure> {
-        let scope = self.replica.published.scope();
-        let rules_version = asked.rules_version.unwrap_or(rules_version);
-        let vnodes = scope.vnodes(&asked.vnodes, rules_version)?;
-        let tree = asked.txn.as_ref();
-        let tree = tree.ok_or_else(|| Failure::Invalid("there is no transaction".to_owned()))?;
-        let routing = scope.routing(rules_version)?;
-        let snapshot = self.replica.group.view().engine().snapshot();
-        let occupied = self.replica.published.occupied();
-        let store = txn::LocalStore {
-            reader: snapshot.as_ref(),
-            storage,
-            routing,
-            vnodes: &vnodes,
-            occupied: &occupied,
-            compacted: self.replica.published.compacted(),
-            cache: None,
-            records: None,
-            is_asked: true,
-            leases: None,
-        };
-        if asked.guess {
-            return Ok((unconfirmed::guess(tree, asked, store)?, 0));
-        }
-        // A transaction that only reads may read as of the revision that it is evaluated at.
-        let revision = asked.revision.max(asked.base.saturating_add(1));
-        let mut view = View::new(store, ReadAt::Revision(asked.base), revision);
-        let body = match asked.answers {
-            false => {
-                let part = survey(tree, &view).map_err(engine_failure)?;
-                ReplyBody::Prepared(part)
-            }
-            true => match txn::answer(tree, &asked.path, &mut view) {
-                Ok(answers) => ReplyBody::Txn(TxnDone {
-                    revision: asked.revision,
-                    path: asked.path.clone(),
-                    answers,
-                    ..TxnDone::default()
-                }),
-                Err(Trouble::Engine(error)) => return Err(engine_failure(error)),
-                Err(Trouble::Problem(problem)) => ReplyBody::Txn(TxnDone {
-                    problem: Some(problem),
-                    ..TxnDone::default()
-                }),
-            },
-        };
-        Ok((body, 0))
-    }
 }
 
 /// A read that has to wait.
@@ -532,21 +485,6 @@ enum Stopped {
     Locked(ReadJob, u64),
     /// It waits for the scan budget.
     Long(ReadJob),
-}
-
-fn survey(tree: &caucus_api::shard::Txn, view: &View<'_>) -> Result<Part, caucus_engine::Error> {
-    match txn::survey(tree, view) {
-        // Whether the operations can be executed is found out when they are.
-        Ok(compared) => Ok(Part {
-            compared,
-            ..Part::default()
-        }),
-        Err(Trouble::Engine(error)) => Err(error),
-        Err(Trouble::Problem(problem)) => Ok(Part {
-            problems: vec![problem],
-            ..Part::default()
-        }),
-    }
 }
 
 pub(crate) fn failure(error: ConfirmError) -> Failure {

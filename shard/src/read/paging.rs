@@ -17,7 +17,7 @@ use bytes::Bytes;
 use caucus_api::shard::{List, Listed};
 
 use super::budget::Interrupted;
-use crate::state::range_scan::FirstKeys;
+use crate::state::range_scan::{FirstKeys, successor};
 
 /// The pages that a replica remembers. A listing needs only its latest one.
 const PAGES_MAX: usize = 128;
@@ -136,7 +136,7 @@ impl<S> Pages<S> {
         }
         if let Some(last) = listed.items.last().filter(|_| listed.more) {
             let count = Count {
-                end: [&last.key[..], &[0]].concat().into(),
+                end: successor(&last.key),
                 beyond: listed.count - listed.items.len() as u64,
             };
             remember(&self.counts, (Page::new(state, list), count), PAGES_MAX);

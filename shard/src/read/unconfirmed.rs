@@ -149,7 +149,11 @@ impl Reads {
                 None => return Some(job.into_long()),
             },
             ReadRequest::Evaluate(asked, _) if asked.guess => {
-                self.evaluate(asked, version, storage)
+                // A no-op check has a small limit of its own.
+                match self.evaluate(asked, None, version, storage) {
+                    Some(read) => read,
+                    None => return Some(job.into_long()),
+                }
             }
             ReadRequest::Get(_)
             | ReadRequest::List(_)
@@ -189,7 +193,7 @@ pub(super) fn guess(
 ) -> Result<ReplyBody, Failure> {
     let view = View::new(store, ReadAt::Now, u64::MAX).within(LOOKED_BYTES_MAX);
     if !asked.answers {
-        let part: Part = super::survey(tree, &view).map_err(engine_failure)?;
+        let part: Part = super::evaluation::survey(tree, &view).map_err(engine_failure)?;
         return Ok(ReplyBody::Prepared(part));
     }
     match txn::would_write(tree, &asked.path, &view) {

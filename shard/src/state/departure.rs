@@ -175,7 +175,7 @@ impl Departure {
                 self.record(&mut part, &key, value)?;
                 self.read_changes(&mut part)?;
                 if part.bytes >= PART_BYTES {
-                    self.ranges[0].start = [&key[..], &[0]].concat().into();
+                    self.ranges[0].start = super::range_scan::successor(&key);
                     break;
                 }
             }

@@ -75,7 +75,7 @@ pub(super) struct Found {
 }
 
 /// The smallest key above `key`.
-pub(super) fn successor(key: &[u8]) -> Bytes {
+pub(crate) fn successor(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
 

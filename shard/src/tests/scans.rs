@@ -2,15 +2,19 @@
 
 use std::sync::Arc;
 
-use caucus_api::shard::{History, Request, Requests, SessionProgress};
-use caucus_api::{Failure, Groups, ReplyTo, RequestBody, ScanGuard};
+use bytes::Bytes;
+use caucus_api::shard::{History, Put, RangeRead, Request, Requests, SessionProgress, Span};
+use caucus_api::txn::TxnBuilder;
+use caucus_api::{Failure, Groups, ReplyTo, RequestBody, ScanGuard, WriteAction};
 use caucus_peer::{Frame, Handler, Link, ServerOptions, Service, serve};
+use caucus_ring::VnodeSet;
 use prost::Message;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::support::{Cluster, NAME, failure, keys, outcome, patient, peers, within};
+use super::transactions::{done, values};
 use crate::{Options, Server};
 
 #[tokio::test]
@@ -30,6 +34,56 @@ async fn a_listing_beyond_the_inline_budget_is_complete_on_every_path() {
         assert_eq!(keys(cluster.ask(request).await).len(), 4);
     }
     cluster.end().await;
+}
+
+#[tokio::test]
+async fn a_large_range_in_a_transaction_needs_the_scan_budget() {
+    // Without threads, the scan budget admits nothing.
+    for long_reads_max in [0, 1] {
+        let options = Options {
+            long_reads_max,
+            ..patient()
+        };
+        let cluster = Cluster::start(1, options).await;
+        let home = cluster.key(1, 0);
+        let key =
+            |number: usize| Bytes::from([&home[..], format!("{number:04}").as_bytes()].concat());
+        let put = Put {
+            value: vec![b'v'; 900].into(),
+            ..Put::default()
+        };
+        let fill = (0..1000).fold(TxnBuilder::new(), |txn, n| txn.put(&key(n), put.clone()));
+        let request = |txn: TxnBuilder| {
+            let write = cluster.write(&home, WriteAction::Txn(txn.build()));
+            cluster.request(RequestBody::Write(write.encode_to_vec().into()))
+        };
+        done(cluster.ask(request(fill)).await);
+        let read = |keys: usize| {
+            let span = Span {
+                start: key(0),
+                end: key(keys),
+                range: true,
+                vnodes: VnodeSet::single(cluster.map().vnode(&home))
+                    .to_packed()
+                    .into(),
+            };
+            request(TxnBuilder::new().range(RangeRead {
+                span: Some(span),
+                ..RangeRead::default()
+            }))
+        };
+        assert_eq!(values(&done(cluster.ask(read(10)).await))[0].len(), 10);
+        let mut large = read(1000);
+        if long_reads_max == 0 {
+            large.deadline_ms = 1000;
+            let failure = failure(cluster.ask(large).await);
+            let is_late = matches!(failure, Failure::Deadline { .. });
+            assert!(failure.is_too_many_listings() || is_late, "{failure:?}");
+        } else {
+            assert_eq!(values(&done(cluster.ask(large).await))[0].len(), 1000);
+        }
+        cluster.end().await;
+    }
 }
 
 #[tokio::test]

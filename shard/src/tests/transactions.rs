@@ -142,7 +142,7 @@ fn ranged(done: &TxnDone) -> impl Iterator<Item = &Ranged> {
 }
 
 /// The values that a transaction read.
-fn values(done: &TxnDone) -> Vec<Vec<Bytes>> {
+pub(super) fn values(done: &TxnDone) -> Vec<Vec<Bytes>> {
     let records =
         ranged(done).map(|ranged| ranged.items.iter().filter_map(|item| item.record.clone()));
     records

@@ -21,4 +21,5 @@ mod prepared;
 mod random;
 mod rules;
 mod work;
+mod work_coordination;
 mod znodes;

@@ -14,9 +14,9 @@ use super::counting::Work;
 use super::moves::{self, move_vnodes, vnode};
 use super::pods::{DIRECTORY, Pods, VALUE_BYTES, key, page, put, span, value};
 
-const SIZES: [usize; 2] = [200, 1600];
+pub(super) const SIZES: [usize; 2] = [200, 1600];
 /// A packed value with its engine key.
-const PACKED_BYTES_MAX: usize = VALUE_BYTES / 4 + 100;
+pub(super) const PACKED_BYTES_MAX: usize = VALUE_BYTES / 4 + 100;
 /// A head with its engine key.
 const HEAD_BYTES_MAX: usize = 80;
 
@@ -24,7 +24,7 @@ type Operation = fn(&mut Pods);
 
 /// Asserts that an operation does the same work at both sizes, and returns the work at the larger one.
 #[track_caller]
-fn constant(stores: &mut [Pods; 2], operation: impl Fn(&mut Pods)) -> Work {
+pub(super) fn constant(stores: &mut [Pods; 2], operation: impl Fn(&mut Pods)) -> Work {
     let [small, large] = stores.each_mut().map(|pods| pods.work(&operation));
     let counts = |work: Work| (work.reads, work.values_read, work.writes);
     assert_eq!(counts(small), counts(large));
@@ -37,7 +37,7 @@ fn constant(stores: &mut [Pods; 2], operation: impl Fn(&mut Pods)) -> Work {
     large
 }
 
-fn only(operation: TxnOp) -> Txn {
+pub(super) fn only(operation: TxnOp) -> Txn {
     Txn {
         then: vec![operation.into()],
         ..Txn::default()

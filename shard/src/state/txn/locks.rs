@@ -39,6 +39,11 @@ impl Stretch {
 }
 
 impl ReadWriteSet {
+    /// Whether the transaction reads or deletes a range of keys.
+    pub(crate) fn has_ranges(&self) -> bool {
+        !self.ranges.is_empty()
+    }
+
     pub(crate) fn with_capacity(keys: usize) -> ReadWriteSet {
         ReadWriteSet {
             keys: HashMap::with_capacity(keys),

@@ -1,0 +1,103 @@
+//! Evaluates this group's part of a transaction on a snapshot, without changing anything.
+
+use caucus_api::shard::{Evaluate, Part, Txn, TxnDone};
+use caucus_api::{Failure, ReplyBody};
+use caucus_engine::{Reader, keys};
+
+use super::budget::{Budget, Interrupted};
+use super::metered::MeteredReader;
+use super::{Reads, engine_failure, unconfirmed};
+use crate::state::txn::{self, Trouble, View};
+use crate::state::versions::ReadAt;
+
+impl Reads {
+    /// Returns the response and the highest revision in it, or `None` if the transaction exceeds an inline `budget`.
+    pub(super) fn evaluate(
+        &self,
+        request: &Evaluate,
+        budget: Option<Budget>,
+        rules_version: u64,
+        storage: keys::StorageId,
+    ) -> Option<Result<(ReplyBody, u64), Failure>> {
+        let snapshot = self.replica.group.view().engine().snapshot();
+        let metered = budget.map(|budget| MeteredReader::new(snapshot.as_ref(), budget));
+        let reader: &dyn Reader = match &metered {
+            Some(metered) => metered,
+            None => snapshot.as_ref(),
+        };
+        let response = self.evaluate_on(reader, request, rules_version, storage);
+        Some(match metered.and_then(MeteredReader::interruption) {
+            None => response.map(|body| (body, 0)),
+            Some(Interrupted::TooLong) => return None,
+            Some(Interrupted::Deadline) => Err(Failure::Deadline { unknown: false }),
+            Some(Interrupted::Engine(error)) => Err(engine_failure(error)),
+        })
+    }
+
+    fn evaluate_on(
+        &self,
+        reader: &dyn Reader,
+        request: &Evaluate,
+        rules_version: u64,
+        storage: keys::StorageId,
+    ) -> Result<ReplyBody, Failure> {
+        let scope = self.replica.published.scope();
+        let rules_version = request.rules_version.unwrap_or(rules_version);
+        let vnodes = scope.vnodes(&request.vnodes, rules_version)?;
+        let tree = request.txn.as_ref();
+        let tree =
+            tree.ok_or_else(|| Failure::Invalid("the request has no transaction".to_owned()))?;
+        let occupied = self.replica.published.occupied();
+        let store = txn::LocalStore {
+            reader,
+            storage,
+            routing: scope.routing(rules_version)?,
+            vnodes: &vnodes,
+            occupied: &occupied,
+            compacted: self.replica.published.compacted(),
+            cache: None,
+            records: None,
+            is_asked: true,
+            leases: None,
+        };
+        if request.guess {
+            return unconfirmed::guess(tree, request, store);
+        }
+        // A read-only transaction may read at the revision at which it is evaluated.
+        let revision = request.revision.max(request.base.saturating_add(1));
+        let mut view = View::new(store, ReadAt::Revision(request.base), revision);
+        if !request.answers {
+            let part = survey(tree, &view).map_err(engine_failure)?;
+            return Ok(ReplyBody::Prepared(part));
+        }
+        match txn::answer(tree, &request.path, &mut view) {
+            Ok(answers) => Ok(ReplyBody::Txn(TxnDone {
+                revision: request.revision,
+                path: request.path.clone(),
+                answers,
+                ..TxnDone::default()
+            })),
+            Err(Trouble::Engine(error)) => Err(engine_failure(error)),
+            Err(Trouble::Problem(problem)) => Ok(ReplyBody::Txn(TxnDone {
+                problem: Some(problem),
+                ..TxnDone::default()
+            })),
+        }
+    }
+}
+
+/// Evaluates the compares of a transaction.
+pub(super) fn survey(tree: &Txn, view: &View<'_>) -> Result<Part, caucus_engine::Error> {
+    match txn::survey(tree, view) {
+        // The operations are validated when they are executed.
+        Ok(compared) => Ok(Part {
+            compared,
+            ..Part::default()
+        }),
+        Err(Trouble::Engine(error)) => Err(error),
+        Err(Trouble::Problem(problem)) => Ok(Part {
+            problems: vec![problem],
+            ..Part::default()
+        }),
+    }
+}
