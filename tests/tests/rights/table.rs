@@ -134,7 +134,7 @@ fn the_same_with_etcds_calls() {
 
     let mut calls = BTreeMap::new();
     for file in sources::all() {
-        if !file.path.starts_with("router/etcd/proto/") {
+        if !file.path.starts_with("router/etcd/wire/proto/") {
             continue;
         }
         let mut service = "";
@@ -148,7 +148,7 @@ fn the_same_with_etcds_calls() {
         }
     }
     assert!(calls.len() > 40, "{calls:?}");
-    let gateway = sources::root().join("router/etcd/src/gateway/mod.rs");
+    let gateway = sources::root().join("router/etcd/wire/src/gateway/mod.rs");
     let gateway = std::fs::read_to_string(gateway).expect("the gateway");
     let plain = |name: &str| name.replace(['_', '.', ':'], "").to_lowercase();
     for (name, is_stream) in calls {

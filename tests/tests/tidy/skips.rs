@@ -15,7 +15,7 @@ const IGNORED: [&str; 3] = [
 ];
 
 /// Files whose functions report skips for tests elsewhere.
-const SHARED_PROBES: [&str; 1] = ["router/etcd/src/real.rs"];
+const SHARED_PROBES: [&str; 1] = ["router/etcd/wire/src/real.rs"];
 
 /// Ignored tests and ignored documentation examples, each with the function that follows it.
 fn ignored(source: &Source) -> Vec<String> {
