@@ -25,7 +25,7 @@
 //! ```
 //!
 //! What must hold for every client is here: reads, writes, transactions, listings, batches, leases and watches over all
-//! groups. Protocols and recipes use them from outside, in `caucus-frontend`.
+//! groups. Protocols and recipes use them from outside, through `caucus-access`.
 //!
 //! A router keeps nothing that can't be lost: a cluster map that never goes to a smaller epoch, hints
 //! of who leads, and the highest revision that it has seen in any reply. Every read asks for at

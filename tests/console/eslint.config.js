@@ -1,7 +1,7 @@
 import js from '@eslint/js';
 import globals from 'globals';
 
-const console = ['**/router/frontend/src/console/assets/*.js'];
+const console = ['**/router/console/src/assets/*.js'];
 
 export default [
   js.configs.recommended,

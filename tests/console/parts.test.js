@@ -4,10 +4,10 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
-import { field, percent, shown, textOf } from '../../router/frontend/src/console/assets/bytes.js';
-import { diff } from '../../router/frontend/src/console/assets/diff.js';
-import { Written, pretty, read } from '../../router/frontend/src/console/assets/exact.js';
-import { parse, quantile } from '../../router/frontend/src/console/assets/metrics.js';
+import { field, percent, shown, textOf } from '../../router/console/src/assets/bytes.js';
+import { diff } from '../../router/console/src/assets/diff.js';
+import { Written, pretty, read } from '../../router/console/src/assets/exact.js';
+import { parse, quantile } from '../../router/console/src/assets/metrics.js';
 
 test('values keep all that was written', () => {
   const value = '{"b": 12345678901234567890123, "a": [1.10, "]\\"}"], "1": null}';

@@ -12,7 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_backup::{Ask, Contents, Error, Inventory, Key, Kind, Place, Refused, Source, Wish};
 use caucus_frontend::Frontend;
-use caucus_frontend::http::{Backups, Code, Problem, Wanted};
+use caucus_frontend::access::ContentsError;
+use caucus_frontend::http::{Backups, Wanted};
 use caucus_ring::{NodeId, Revision};
 use caucus_router::{Listing, Router};
 use futures::future::BoxFuture;
@@ -343,9 +344,9 @@ impl Source for Here {
                 from: ask.from,
             };
             let deadline = Instant::now() + self.0.options().timeout;
-            let refused = |problem: Problem| match problem.code() {
-                Code::Compacted => Refused::Compacted,
-                _ => Refused::Other(problem.to_string()),
+            let refused = |problem: ContentsError| match problem.is_compacted() {
+                true => Refused::Compacted,
+                false => Refused::Other(problem.to_string()),
             };
             let map = self.1.map();
             let (revision, entries) = self.0.contents(wanted, deadline).await.map_err(refused)?;

@@ -20,17 +20,24 @@
 //! A face reads the requests of one protocol and answers in its words. Routes, retries and outcomes are the router's
 //! (`caucus-router`), which knows no protocol and no recipe. All faces of a node share one [`Frontend`].
 //!
+//! This crate has the listeners, the TLS handshakes and the dispatch by protocol. The protocols are in `caucus-http`,
+//! `caucus-etcd-server` and `caucus-zookeeper-server`, which do not depend on each other.
+//!
 //! Deliberately absent: state that can't be lost.
 
-pub mod access;
-mod console;
-pub mod etcd;
-mod execute;
-mod frontend;
-pub mod http;
+mod dispatch;
 pub mod metrics;
-mod quiet;
-pub mod recipes;
+mod serve;
 pub mod zookeeper;
 
-pub use frontend::Frontend;
+pub use caucus_access::{self as access, Frontend};
+pub use caucus_etcd_server as etcd;
+pub use caucus_recipes as recipes;
+
+/// The client port, which serves the native API, the etcd API and the console.
+pub mod http {
+    pub use caucus_access::Wanted;
+    pub use caucus_http::{Backups, Code, MetricsText, Problem, traces};
+
+    pub use crate::serve::{Here, HttpOptions, serve};
+}

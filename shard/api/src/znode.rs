@@ -26,6 +26,12 @@ const TOP: &[u8] = b"\0/root";
 /// Behind a root, and before a path: a node that goes by itself.
 const DUE: &[u8] = b"\0/due";
 
+/// Groups know of nodes from this format level on.
+pub const LEVEL: u32 = 4;
+/// What is said below it.
+pub const TOO_OLD: &str =
+    "some nodes are of a release without ZooKeeper's protocol: see `caucus cluster upgrade`";
+
 /// Rights on a node, as ZooKeeper numbers them.
 pub mod permission {
     /// To see its data and its children.

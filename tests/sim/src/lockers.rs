@@ -3,11 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use caucus_access::{Frontend, Roster};
 use caucus_api::txn::TxnBuilder;
-use caucus_frontend::Frontend;
-use caucus_frontend::access::Roster;
-use caucus_frontend::recipes::locks::{self, Ask, Kind};
 use caucus_history::history::Type;
+use caucus_recipes::locks::{self, Ask, Kind};
 use caucus_router::Router;
 
 use serde_json::{Value, json};

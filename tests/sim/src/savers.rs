@@ -4,13 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
+use caucus_access::{Frontend, Roster, Wanted};
 use caucus_api::backup::{self, Entry, Kind};
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_api::shard::Record;
 use caucus_backup::{Target, Where};
-use caucus_frontend::Frontend;
-use caucus_frontend::access::Roster;
-use caucus_frontend::http::Wanted;
 use caucus_history::history::Type;
 use caucus_ring::Revision;
 use caucus_router::{Listing, Router};

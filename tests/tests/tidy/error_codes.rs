@@ -28,7 +28,7 @@ fn status_number(constant: &str) -> String {
 
 /// The entries of the `codes!` invocation. This crate does not link the frontend, so it reads the source.
 fn defined() -> BTreeSet<String> {
-    let source = read("router/frontend/src/http/problem.rs");
+    let source = read("router/http/src/problem.rs");
     let (_, entries) = source.split_once("\ncodes! {\n").expect("the codes");
     let entries = entries.lines().take_while(|line| *line != "}");
     let entries = entries.map(str::trim);

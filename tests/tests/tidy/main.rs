@@ -17,7 +17,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 /// The crates that each may use, of those in this repository. Arrows go one way: pure rooms know nobody
 /// (but for `planted`, which is nothing in what is shipped), the three services know each other only
 /// through `api`.
-const ARROWS: [(&str, &str); 27] = [
+const ARROWS: [(&str, &str); 33] = [
     ("base2histogram", ""),
     ("display-more", ""),
     ("caucus-ring", ""),
@@ -48,8 +48,27 @@ const ARROWS: [(&str, &str); 27] = [
     // It knows no protocol and no recipe: those are the frontend's, whose tests play the groups.
     ("caucus-router", "api client metrics peer planted ring"),
     (
+        "caucus-access",
+        "accounts api client metrics ring router tls",
+    ),
+    ("caucus-recipes", "access api metrics ring router"),
+    // The three protocols do not depend on each other.
+    (
+        "caucus-http",
+        "access accounts api client metrics recipes ring router tls",
+    ),
+    (
+        "caucus-etcd-server",
+        "access accounts api client etcd metrics recipes ring router",
+    ),
+    (
+        "caucus-zookeeper-server",
+        "access accounts api metrics ring router tls zookeeper",
+    ),
+    ("caucus-console", "http"),
+    (
         "caucus-frontend",
-        "accounts api client etcd metrics peer ring router tls zookeeper",
+        "access api client console etcd etcd-server http metrics peer recipes ring router tls zookeeper-server",
     ),
     ("caucus-backup", "api"),
     (
@@ -58,7 +77,7 @@ const ARROWS: [(&str, &str); 27] = [
     ),
     (
         "caucus-sim",
-        "api backup engine frontend history node peer placement planted raft ring router shard",
+        "access api backup engine history node peer placement planted raft recipes ring router shard",
     ),
     (
         "caucus",

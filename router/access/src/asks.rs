@@ -1,0 +1,202 @@
+//! What a request wants to do, as far as rights are concerned.
+
+use caucus_accounts::{Access, Duty, Rights};
+use caucus_api::shard::{Span, Txn};
+use caucus_api::{TxnOp, ZnodeStepKind, znode};
+
+/// One thing that somebody wants to do.
+#[derive(Debug, Clone, Copy)]
+pub enum Asks<'a> {
+    /// Something that every user may do.
+    SignedIn,
+    /// To compact history.
+    Compact,
+    /// To use a lease regardless of its owner and its keys, which requires write permission on all keys.
+    Lease(u64),
+    /// Something that only some may do, whatever the keys.
+    Duty(Duty),
+    /// To do something with one key.
+    Key(Access, &'a [u8]),
+    /// With all keys from one to before another, which is empty if there is none.
+    Range(Access, &'a [u8], &'a [u8]),
+    /// All that a transaction can do, with each of its branches.
+    Txn(&'a Txn),
+}
+
+impl Asks<'_> {
+    pub(crate) fn is_granted(&self, rights: &Rights) -> bool {
+        match *self {
+            Asks::SignedIn => true,
+            Asks::Compact => rights.compacts(),
+            Asks::Lease(_) => rights.may_all(Access::Write, &[], &[]),
+            Asks::Duty(duty) => rights.has(duty),
+            Asks::Key(access, key) => rights.may(access, key),
+            Asks::Range(access, start, end) => rights.may_all(access, start, end),
+            Asks::Txn(txn) => rights.is_root() || may_transact(rights, txn),
+        }
+    }
+
+    /// Whether something would be changed.
+    #[inline]
+    pub(crate) fn is_write(&self) -> bool {
+        match self {
+            Asks::SignedIn | Asks::Duty(Duty::None | Duty::Status) => false,
+            Asks::Key(access, _) | Asks::Range(access, ..) => *access != Access::Read,
+            Asks::Compact | Asks::Lease(_) | Asks::Duty(_) | Asks::Txn(_) => true,
+        }
+    }
+
+    /// Why a user may not do it.
+    pub(crate) fn refusal(&self, user: &str) -> String {
+        let shown = |key: &[u8]| String::from_utf8_lossy(key).into_owned();
+        let verb = |access| match access {
+            Access::Read => "read",
+            Access::Write => "write",
+            Access::ReadWrite => "read and write",
+        };
+        match *self {
+            Asks::SignedIn => format!("the user `{user}` may not do this"),
+            Asks::Compact => format!("the user `{user}` needs a role with the privilege `compact`"),
+            Asks::Lease(id) => format!(
+                "the user `{user}` may not use the lease {id:016x}: it belongs to another user, or has keys that `{user}` may not write"
+            ),
+            Asks::Duty(duty) => {
+                let duty = format!("{duty:?}").to_lowercase();
+                format!("the user `{user}` needs a role with the duty `{duty}`")
+            }
+            Asks::Key(access, key) => {
+                format!(
+                    "the user `{user}` may not {} `{}`",
+                    verb(access),
+                    shown(key)
+                )
+            }
+            Asks::Range(access, start, []) => {
+                format!(
+                    "the user `{user}` may not {} all keys from `{}` on",
+                    verb(access),
+                    shown(start)
+                )
+            }
+            Asks::Range(access, start, end) => {
+                let (start, end) = (shown(start), shown(end));
+                format!(
+                    "the user `{user}` may not {} all keys from `{start}` to before `{end}`",
+                    verb(access)
+                )
+            }
+            Asks::Txn(_) => format!("the user `{user}` may not do all that the transaction can do"),
+        }
+    }
+}
+
+fn may_transact(rights: &Rights, txn: &Txn) -> bool {
+    let may = |access, span: &Option<Span>| match span {
+        Some(span) if span.range => rights.may_all(access, &span.start, &span.end),
+        Some(span) => rights.may(access, &span.start),
+        None => true,
+    };
+    let also_read = |reads| match reads {
+        true => Access::ReadWrite,
+        false => Access::Write,
+    };
+    let mut compares = txn.compares.iter();
+    let mut operations = txn.then.iter().chain(&txn.otherwise);
+    compares.all(|compare| may(Access::Read, &compare.span))
+        && operations.all(|operation| match &operation.operation {
+            Some(TxnOp::Range(read)) => may(Access::Read, &read.span),
+            Some(TxnOp::Place(place)) => rights.may(also_read(place.previous), &place.key),
+            Some(TxnOp::Remove(remove)) => may(also_read(remove.previous), &remove.span),
+            Some(TxnOp::Txn(inner)) => may_transact(rights, inner),
+            // The answer has the new value, which tells of the old one.
+            Some(TxnOp::Change(change)) => rights.may(Access::ReadWrite, &change.key),
+            Some(TxnOp::Sequence(sequence)) => {
+                rights.may(Access::ReadWrite, &sequence.counter)
+                    && rights.may(Access::Write, &sequence.prefix)
+            }
+            Some(TxnOp::Znodes(asked)) => asked.steps.iter().all(|step| {
+                let access = match step.kind() {
+                    ZnodeStepKind::Check => Access::Read,
+                    _ => Access::Write,
+                };
+                rights.may(access, &znode::key_of_step(&asked.root, step))
+            }),
+            // Leases are authorized separately, because that reads their state (`leases`).
+            Some(TxnOp::Lease(_)) | None => true,
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use caucus_accounts::{Accounts, Change, NewUser, Permission, RoleOf};
+    use caucus_api::txn::TxnBuilder;
+
+    use super::*;
+
+    fn rights(permissions: &[(&str, Access)]) -> Rights {
+        let mut accounts = Accounts::default();
+        let name = || "a".to_owned();
+        let (user, role, password) = (name(), name(), String::new());
+        let user = NewUser {
+            name: user,
+            password,
+        };
+        let mut changes = vec![Change::AddUser(user), Change::AddRole(role)];
+        changes.push(Change::GrantRole(RoleOf {
+            user: name(),
+            role: name(),
+        }));
+        for (prefix, access) in permissions {
+            changes.push(Change::Permit(Permission::below(
+                "a",
+                prefix.as_bytes(),
+                *access,
+            )));
+        }
+        for change in changes {
+            accounts.apply(change).expect("it is in order");
+        }
+        accounts.rights("a").expect("there is one")
+    }
+
+    #[test]
+    fn a_transaction_needs_the_rights_of_all_its_branches() {
+        let rights = rights(&[
+            ("/r/", Access::Read),
+            ("/w/", Access::Write),
+            ("/b/", Access::ReadWrite),
+        ]);
+        let key = |key: &'static str| Bytes::from_static(key.as_bytes());
+        let put = Default::default;
+        let begin = TxnBuilder::new;
+        let allowed = [
+            begin().if_there(&key("/r/1")).put(&key("/w/1"), put()),
+            begin()
+                .read(&key("/b/1"))
+                .otherwise()
+                .remove_below(&key("/w/")),
+            begin().add(&key("/b/1"), 1),
+        ];
+        for txn in allowed {
+            let txn = txn.build();
+            assert!(Asks::Txn(&txn).is_granted(&rights), "{txn:?}");
+        }
+        let denied = [
+            begin().if_there(&key("/w/1")),
+            begin().put(&key("/r/1"), put()),
+            begin()
+                .put(&key("/w/1"), put())
+                .otherwise()
+                .read(&key("/w/1")),
+            begin().remove_below(&key("/")),
+            begin().if_none(&key("/")),
+            begin().add(&key("/w/1"), 1),
+            begin().operation(TxnOp::Txn(begin().put(&key("/x"), put()).build())),
+        ];
+        for txn in denied {
+            let txn = txn.build();
+            assert!(!Asks::Txn(&txn).is_granted(&rights), "{txn:?}");
+        }
+    }
+}

@@ -1,0 +1,305 @@
+//! `GET /v1/backup`: what goes into a backup, as it is read.
+//!
+//! ```text
+//!  leases ─▶ pages of a listing at a revision, from the nearest replicas   a full one
+//!         ╰▶ a watch from after one revision up to another                 changes
+//! ```
+//!
+//! A page is read while the one before is sent, so two of them are in memory, whatever there is.
+
+use bytes::{Bytes, BytesMut};
+use caucus_api::backup::{Deleted, End, Entry, Kind, Lease};
+use caucus_api::limits::PAGE_KEYS_MAX;
+use caucus_api::shard::Item;
+use caucus_ring::Revision;
+use caucus_router::watch::{End as WatchEnd, WatchSpec, WatchUpdate};
+use caucus_router::{Error, LeaseError, Listing, Page, ReadAhead, Reason};
+use futures::StreamExt as _;
+use futures::stream::{BoxStream, unfold};
+use tokio::time::{Duration, Instant, sleep, timeout, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::{Frontend, Watches};
+
+/// The most silence of a watch that has something to tell.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// A backup that has begun outlasts overload for this long on each page. The command line gives up after 60 s of silence.
+const OVERLOAD_MAX: Duration = Duration::from_secs(40);
+/// The pause after a page was rejected.
+const OVERLOAD_PAUSE: Duration = Duration::from_millis(500);
+const SILENT: &str = "a group doesn't tell its changes";
+
+/// What a backup wants to read.
+#[derive(Debug, Clone, Default)]
+pub struct Wanted {
+    /// As of when; `None`: now.
+    pub revision: Option<Revision>,
+    /// Only what has changed since.
+    pub after: Option<Revision>,
+    /// The first key.
+    pub from: Bytes,
+}
+
+/// The reason why the contents of a backup cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum ContentsError {
+    /// The requested changes were compacted. The text names the oldest available revision.
+    #[error("{0}")]
+    Compacted(String),
+    /// A group did not answer the watch before the deadline.
+    #[error("{SILENT}")]
+    Silent,
+    /// A request to the store failed or was denied.
+    #[error("{}", .0.reason)]
+    Store(#[from] Error),
+    /// The leases cannot be listed for a reason other than a store error.
+    #[error(transparent)]
+    Lease(LeaseError),
+}
+
+impl ContentsError {
+    /// Whether the requested revision was compacted, so that only a new full backup can succeed.
+    pub fn is_compacted(&self) -> bool {
+        match self {
+            ContentsError::Compacted(_) => true,
+            ContentsError::Store(error) => matches!(error.reason, Reason::Compacted { .. }),
+            ContentsError::Silent | ContentsError::Lease(_) => false,
+        }
+    }
+}
+
+impl From<LeaseError> for ContentsError {
+    fn from(error: LeaseError) -> ContentsError {
+        match error {
+            LeaseError::Store(error) => ContentsError::Store(error),
+            LeaseError::NotFound | LeaseError::Exists => ContentsError::Lease(error),
+        }
+    }
+}
+
+impl Frontend {
+    /// Encoded entries (`caucus_api::backup`), and the revision that they lead to. The last entry says whether all is there.
+    ///
+    /// # Errors
+    ///
+    /// [`ContentsError::Compacted`] if the past that is wanted is forgotten, or the groups don't answer.
+    pub async fn contents(
+        &self,
+        wanted: Wanted,
+        deadline: Instant,
+    ) -> Result<(Revision, BoxStream<'static, Bytes>), ContentsError> {
+        // Before the revision is chosen: a key that is there then has a lease of these, or a newer one.
+        let leases = self.leases(deadline).await?;
+        let revision = match wanted.revision {
+            Some(revision) => {
+                self.check_granted(revision, deadline).await?;
+                revision
+            }
+            None => self.granted(deadline).await?,
+        };
+        let mut first = BytesMut::new();
+        for lease in leases {
+            let lease = Lease {
+                id: lease.id,
+                ttl_s: lease.ttl.as_secs(),
+            };
+            Entry::from(Kind::Lease(lease)).append(&mut first);
+        }
+        let rest = match wanted.after {
+            Some(after) => Rest::Changes(self.changes(after, revision, deadline).await?),
+            None => {
+                let listing = Listing {
+                    start: wanted.from,
+                    limit: PAGE_KEYS_MAX,
+                    revision: Some(revision),
+                    read_ahead: Some(ReadAhead::default()),
+                    ..Listing::default()
+                };
+                let mut keys = Keys {
+                    router: self.clone(),
+                    timeout: self.options().timeout,
+                    listing,
+                };
+                let page = keys.page(deadline).await?;
+                Rest::Page(page, keys)
+            }
+        };
+        let first = futures::stream::iter([first.freeze()].into_iter().filter(|b| !b.is_empty()));
+        Ok((revision, first.chain(unfold(rest, next)).boxed()))
+    }
+
+    async fn changes(
+        &self,
+        after: Revision,
+        until: Revision,
+        deadline: Instant,
+    ) -> Result<Changes, ContentsError> {
+        let mut watches = self.watches();
+        let spec = WatchSpec {
+            start: Bytes::new(),
+            end: Some(Bytes::new()),
+            from: Some(Revision(after.0 + 1)),
+            strict: true,
+            previous: false,
+            by_group: false,
+        };
+        let mut first = None;
+        if until > after {
+            watches.open(0, &spec, deadline).await?;
+            watches.reach(0, until);
+            // Whether the past is still known is told before anything that happened.
+            let told = timeout_at(deadline, watches.next()).await;
+            match told.map(|message| message.update) {
+                Ok(WatchUpdate::Ended(WatchEnd::Compacted { revision })) => {
+                    let why = format!("what happened before revision {revision} isn't kept");
+                    return Err(ContentsError::Compacted(why));
+                }
+                Ok(update) => first = Some(update),
+                Err(_) => return Err(ContentsError::Silent),
+            }
+        }
+        Ok(Changes {
+            watches,
+            first,
+            through: after.0,
+            until: until.0,
+        })
+    }
+}
+
+/// What is still to be sent.
+enum Rest {
+    Page(Page, Keys),
+    /// The next page is being read. The read stops when the client disconnects.
+    Coming(AbortOnDropHandle<(Result<Page, Error>, Keys)>),
+    Changes(Changes),
+    Nothing,
+}
+
+struct Keys {
+    router: Frontend,
+    /// Of each page.
+    timeout: Duration,
+    listing: Listing,
+}
+
+impl Keys {
+    /// Reads a page after the first, and waits while the nodes reject long listings.
+    async fn next_page(mut self) -> (Result<Page, Error>, Keys) {
+        let give_up = Instant::now() + OVERLOAD_MAX;
+        loop {
+            let page = self.page(Instant::now() + self.timeout).await;
+            let is_rejected =
+                matches!(&page, Err(error) if matches!(error.reason, Reason::Busy(_)));
+            if !is_rejected || Instant::now() >= give_up {
+                return (page, self);
+            }
+            sleep(OVERLOAD_PAUSE).await;
+        }
+    }
+
+    async fn page(&mut self, deadline: Instant) -> Result<Page, Error> {
+        // Any replica does: leaders have enough to do.
+        self.listing.near = true;
+        let early = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
+        let near = self.router.list(&self.listing, Revision(0), early).await;
+        if near.is_ok() {
+            return near;
+        }
+        self.listing.near = false;
+        self.router.list(&self.listing, Revision(0), deadline).await
+    }
+}
+
+struct Changes {
+    watches: Watches,
+    /// What was told already.
+    first: Option<WatchUpdate>,
+    /// All up to here has been told.
+    through: u64,
+    until: u64,
+}
+
+async fn next(rest: Rest) -> Option<(Bytes, Rest)> {
+    let (page, mut keys) = match rest {
+        Rest::Nothing => return None,
+        Rest::Changes(changes) => return Some(next_changes(changes).await),
+        Rest::Page(page, keys) => (page, keys),
+        Rest::Coming(page) => match page.await {
+            Ok((Ok(page), keys)) => (page, keys),
+            Ok((Err(error), _)) => return Some((failed(error.to_string()), Rest::Nothing)),
+            Err(_) => return Some((failed("the node stops".to_owned()), Rest::Nothing)),
+        },
+    };
+    let revision = keys.listing.revision.map_or(0, |revision| revision.0);
+    let rest = page.next.map(|start| {
+        keys.listing.start = start;
+        AbortOnDropHandle::new(tokio::spawn(keys.next_page()))
+    });
+    let bytes: usize = page.items.iter().map(size).sum();
+    let mut out = BytesMut::with_capacity(bytes + 64);
+    for item in page.items {
+        Entry::from(Kind::Key(item)).append(&mut out);
+    }
+    let rest = match rest {
+        Some(next) => Rest::Coming(next),
+        None => {
+            Entry::from(Kind::End(End { revision })).append(&mut out);
+            Rest::Nothing
+        }
+    };
+    Some((out.freeze(), rest))
+}
+
+fn size(item: &Item) -> usize {
+    let value = item.record.as_ref().map_or(0, |record| record.value.len());
+    item.key.len() + value + 64
+}
+
+async fn next_changes(mut changes: Changes) -> (Bytes, Rest) {
+    let mut out = BytesMut::new();
+    if changes.through < changes.until {
+        let update = match changes.first.take() {
+            Some(first) => Ok(first),
+            None => {
+                let next = timeout(SILENCE_MAX, changes.watches.next()).await;
+                next.map(|message| message.update)
+            }
+        };
+        let (events, through) = match update {
+            Ok(WatchUpdate::Events { events, through }) => (events, through),
+            Ok(WatchUpdate::Ended(end)) => return (failed(format!("{end:?}")), Rest::Nothing),
+            Err(_) => return (failed(SILENT.to_owned()), Rest::Nothing),
+        };
+        for event in events
+            .iter()
+            .filter(|event| event.revision <= changes.until)
+        {
+            let key = event.key.clone();
+            let kind = match &event.record {
+                Some(record) => Kind::Key(Item {
+                    key,
+                    record: Some(record.clone()),
+                }),
+                None => Kind::Deleted(Deleted {
+                    key,
+                    revision: event.revision,
+                }),
+            };
+            Entry::from(kind).append(&mut out);
+        }
+        changes.through = through;
+    }
+    if changes.through < changes.until {
+        return (out.freeze(), Rest::Changes(changes));
+    }
+    let revision = changes.until;
+    Entry::from(Kind::End(End { revision })).append(&mut out);
+    (out.freeze(), Rest::Nothing)
+}
+
+fn failed(why: String) -> Bytes {
+    let mut out = BytesMut::new();
+    Entry::from(Kind::Failed(why)).append(&mut out);
+    out.freeze()
+}

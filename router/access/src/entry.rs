@@ -1,0 +1,247 @@
+//! Who somebody is: by a token, a password or a certificate.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use caucus_accounts::Accounts;
+use caucus_client::Known;
+use caucus_router::Denial;
+use http::header::{AUTHORIZATION, COOKIE as COOKIES};
+use http::{HeaderMap, HeaderValue};
+use tokio::time::{Instant, sleep};
+
+use super::{Caller, Principal, tokens};
+use crate::Frontend;
+
+/// The cookie that the console keeps its token in.
+const COOKIE: &str = "caucus_session";
+/// Clients of etcd send theirs in the first one, or through the gateway in the others.
+const TOKEN_HEADERS: [&str; 3] = [
+    "token",
+    "grpc-metadata-token",
+    "grpc-metadata-authorization",
+];
+const ASK_AGAIN: Duration = Duration::from_millis(50);
+
+/// The other end of a connection.
+#[derive(Debug, Clone)]
+pub struct Peer {
+    /// Its address.
+    pub address: SocketAddr,
+    /// The name in the certificate that it has shown, if that was checked.
+    pub certificate: Option<Arc<str>>,
+    /// Whether it speaks TLS.
+    pub is_encrypted: bool,
+    /// Whom it was last.
+    pub seen: Seen,
+}
+
+/// The user of the last request of a connection: nearly always that of the next one too.
+#[derive(Debug, Clone, Default)]
+pub struct Seen(Arc<Mutex<Option<Last>>>);
+
+#[derive(Debug)]
+struct Last {
+    /// The header that said so.
+    shown: HeaderValue,
+    /// The version of the accounts by which it was right.
+    version: u64,
+    at: Instant,
+    caller: Arc<Caller>,
+}
+
+/// A token may end meanwhile.
+const SEEN_FOR: Duration = Duration::from_secs(5);
+
+impl Seen {
+    fn caller(&self, shown: &HeaderValue, version: u64) -> Option<Arc<Caller>> {
+        let last = self.0.lock().expect("no panic under this lock");
+        let last = last.as_ref().filter(|last| {
+            last.version == version && last.shown == shown && last.at.elapsed() < SEEN_FOR
+        });
+        last.map(|last| last.caller.clone())
+    }
+
+    fn remember(&self, shown: HeaderValue, version: u64, caller: Arc<Caller>) {
+        let last = Last {
+            shown,
+            version,
+            at: Instant::now(),
+            caller,
+        };
+        *self.0.lock().expect("no panic under this lock") = Some(last);
+    }
+}
+
+enum Shown {
+    Token(String),
+    Password(String, String),
+}
+
+impl Frontend {
+    /// The frontend of whoever sends a request; `None`: nobody has to say who they are.
+    pub async fn admit(&self, headers: &HeaderMap, peer: &Peer) -> Option<Frontend> {
+        let from = Some(peer.address);
+        if !self.is_guarded() {
+            let principal = Principal::Anonymous(Denial::NotSignedIn);
+            let caller = || self.for_caller(Arc::new(Caller { principal, from }));
+            return self.is_audited().then(caller);
+        }
+        let shown = headers
+            .get(AUTHORIZATION)
+            .or_else(|| headers.get(TOKEN_HEADERS[0]));
+        let version = self.accounts_version();
+        if let Some(caller) = shown.and_then(|shown| peer.seen.caller(shown, version)) {
+            return Some(self.for_caller(caller));
+        }
+        let mut principal = Box::pin(self.identify(headers, peer)).await;
+        if let Principal::User { name, rights, .. } = &mut principal {
+            let known = self.shared.roster.now();
+            let found = known.as_ref().and_then(|known| known.rights(name));
+            *rights = found.map(|found| (version, found));
+        }
+        let is_user = matches!(principal, Principal::User { .. });
+        let caller = Arc::new(Caller { principal, from });
+        // By an older version than it was checked against, it is only checked again.
+        if let Some(shown) = shown.filter(|_| is_user) {
+            peer.seen.remember(shown.clone(), version, caller.clone());
+        }
+        Some(self.for_caller(caller))
+    }
+
+    async fn identify(&self, headers: &HeaderMap, peer: &Peer) -> Principal {
+        let deadline = Instant::now() + self.options().timeout;
+        let roster = &self.shared.roster;
+        let known = loop {
+            if let Some(known) = &*roster.now() {
+                break known.clone();
+            }
+            if Instant::now() >= deadline {
+                return Principal::Anonymous(Denial::NotSignedIn);
+            }
+            if !roster.refresh(deadline).await {
+                sleep(ASK_AGAIN).await;
+            }
+        };
+        let Some(shown) = shown(headers) else {
+            return match &peer.certificate {
+                Some(name) if known.accounts().user(name).is_some() => Principal::User {
+                    name: name.clone(),
+                    since: None,
+                    rights: None,
+                },
+                Some(name) => Principal::Anonymous(Denial::UnknownCommonName(name.to_string())),
+                None => Principal::default(),
+            };
+        };
+        let principal = self.authenticate(&known, &shown).await;
+        if let Principal::User { .. } = principal {
+            return principal;
+        }
+        // The user may have come to be, or got the password, through another node just now.
+        roster.refresh(deadline).await;
+        let newer = roster.now().clone();
+        let newer = newer.filter(|newer| newer.accounts().version() > known.accounts().version());
+        match newer {
+            Some(newer) => self.authenticate(&newer, &shown).await,
+            None => principal,
+        }
+    }
+
+    async fn authenticate(&self, known: &Known, shown: &Shown) -> Principal {
+        let accounts = known.accounts();
+        let (name, password) = match shown {
+            Shown::Token(token) => return tokens::read(accounts, token, self.now_s()),
+            Shown::Password(name, password) => (name, password),
+        };
+        match self.shared.passwords.check(accounts, name, password).await {
+            Ok(Some(since)) => Principal::User {
+                name: name.as_str().into(),
+                since: Some(since),
+                rights: None,
+            },
+            Ok(None) => Principal::Anonymous(Denial::BadPassword),
+            Err(_) => Principal::Anonymous(Denial::Crowded),
+        }
+    }
+
+    /// The clock on the wall, in seconds of Unix time.
+    fn now_s(&self) -> u64 {
+        (self.options().unix_ms)() / 1000
+    }
+
+    /// A token for a user, and when it ends.
+    pub(super) fn token(&self, accounts: &Accounts, name: &str) -> Option<(String, u64)> {
+        tokens::issue(accounts, name, self.now_s())
+    }
+}
+
+fn shown(headers: &HeaderMap) -> Option<Shown> {
+    let text = |name: &str| headers.get(name)?.to_str().ok();
+    if let Some(authorization) = text(AUTHORIZATION.as_str()) {
+        return Some(authorized(authorization.trim()));
+    }
+    if let Some(token) = TOKEN_HEADERS.iter().find_map(|name| text(name)) {
+        return Some(authorized(token.trim()));
+    }
+    let pairs = text(COOKIES.as_str())?.split(';');
+    let mut pairs = pairs.filter_map(|pair| pair.trim().split_once('='));
+    let (_, token) = pairs.find(|(name, _)| *name == COOKIE)?;
+    Some(Shown::Token(token.to_owned()))
+}
+
+/// `Basic …`, `Bearer …`, or a token alone, as clients of etcd send it.
+fn authorized(value: &str) -> Shown {
+    let Some((scheme, rest)) = value.split_once(' ') else {
+        return Shown::Token(value.to_owned());
+    };
+    let rest = rest.trim();
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return Shown::Token(rest.to_owned());
+    }
+    let pair = BASE64_STANDARD.decode(rest).ok();
+    let pair = pair.and_then(|pair| String::from_utf8(pair).ok());
+    let (name, password) = match pair.as_deref().and_then(|pair| pair.split_once(':')) {
+        Some((name, password)) => (name, password),
+        // Nobody has an empty name.
+        None => ("", ""),
+    };
+    Shown::Password(name.to_owned(), password.to_owned())
+}
+
+/// The header that has a browser keep a token, or forget it. No page of another site can use it, and no script sees it.
+pub fn cookie(token: &str, lives_s: u64, is_encrypted: bool) -> String {
+    let secure = if is_encrypted { "; Secure" } else { "" };
+    format!("{COOKIE}={token}; Path=/; Max-Age={lives_s}; HttpOnly; SameSite=Strict{secure}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn told(name: &'static str, value: &'static str) -> String {
+        let mut headers = HeaderMap::new();
+        headers.insert(name, value.parse().expect("a value"));
+        match shown(&headers) {
+            None => "nothing".to_owned(),
+            Some(Shown::Token(token)) => format!("token {token}"),
+            Some(Shown::Password(name, password)) => format!("{name}: {password}"),
+        }
+    }
+
+    #[test]
+    fn tokens_and_passwords_come_in_many_headers() {
+        assert_eq!(told("authorization", "Bearer abc"), "token abc");
+        assert_eq!(told("authorization", "bearer  abc "), "token abc");
+        assert_eq!(told("authorization", "abc"), "token abc");
+        assert_eq!(told("authorization", "Basic YW5uOmE6Yg=="), "ann: a:b");
+        assert_eq!(told("authorization", "Basic ???"), ": ");
+        assert_eq!(told("token", "abc"), "token abc");
+        assert_eq!(told("grpc-metadata-token", "abc"), "token abc");
+        assert_eq!(told("cookie", "a=b; caucus_session=abc"), "token abc");
+        assert_eq!(told("cookie", "a=b"), "nothing");
+    }
+}

@@ -1,0 +1,394 @@
+//! What a frontend does with the store, each only for those who may.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use caucus_accounts::{Access, Duty};
+use caucus_api::placement::operate::Operation;
+use caucus_api::placement::{HealthSummary, Load, Operated, Reported};
+use caucus_api::shard::{self, Reply, Span, Sparing, Txn, Write};
+use caucus_api::{Failure, RequestBody, WriteAction};
+use caucus_client::PlacementError;
+use caucus_ring::{ClusterMap, Epoch, GroupId, NodeId, Revision};
+use caucus_router::{
+    AgeLookup, Error, IdempotencyKey, Listing, Op, OpAnswer, Page, PlacementFacts, Read, Readiness,
+    RouterOptions, Transacted, Written,
+};
+use tokio::time::Instant;
+
+use super::Asks;
+use super::audit::{self, Draft};
+use crate::Frontend;
+
+/// With keys. All are as the router's.
+impl Frontend {
+    /// Writes one key. The write requires permission, and counts against limits and quotas.
+    pub async fn write(
+        &self,
+        write: Write,
+        name: Option<IdempotencyKey>,
+        deadline: Instant,
+    ) -> Result<Written, Error> {
+        self.enter(of_write(&write), deadline).await?;
+        self.allow_leases_of_write(&write, deadline).await?;
+        self.has_room(&write, deadline).await?;
+        let did = match &write.action {
+            Some(WriteAction::Delete(_)) => "delete",
+            _ => "put",
+        };
+        let draft = self.draft(did, || audit::keys([&write.key[..]].into_iter()));
+        let work = self.shared.router.write(write, name, deadline);
+        self.noted(draft, work.await).await
+    }
+
+    /// Deletes a key if it exists. The deletion requires write permission.
+    pub async fn delete_if_there(
+        &self,
+        key: Bytes,
+        deadline: Instant,
+    ) -> Result<Option<Written>, Error> {
+        self.enter(Asks::Key(Access::Write, &key), deadline).await?;
+        let draft = self.draft("delete", || audit::keys([&key[..]].into_iter()));
+        let work = self.shared.router.delete_if_there(key, deadline);
+        self.noted(draft, work.await).await
+    }
+
+    /// Reads one key. The read requires read permission.
+    pub async fn get(
+        &self,
+        key: Bytes,
+        head: bool,
+        at_least: Revision,
+        deadline: Instant,
+    ) -> Result<Read, Error> {
+        self.enter(Asks::Key(Access::Read, &key), deadline).await?;
+        self.shared.router.get(key, head, at_least, deadline).await
+    }
+
+    /// Reads one key, optionally at a past revision. The read requires read permission.
+    pub async fn get_at(
+        &self,
+        key: Bytes,
+        head: bool,
+        at: Option<Revision>,
+        at_least: Revision,
+        deadline: Instant,
+    ) -> Result<Read, Error> {
+        self.enter(Asks::Key(Access::Read, &key), deadline).await?;
+        let read = self.shared.router.get_at(key, head, at, at_least, deadline);
+        read.await
+    }
+
+    /// Reads `key`, and `beside` from the same vnode at the same revision. Only `key` requires read permission.
+    pub async fn get_beside(
+        &self,
+        key: Bytes,
+        beside: Bytes,
+        at_least: Revision,
+        deadline: Instant,
+    ) -> Result<(Read, Option<shard::Record>), Error> {
+        self.enter(Asks::Key(Access::Read, &key), deadline).await?;
+        let read = self
+            .shared
+            .router
+            .get_beside(key, beside, at_least, deadline);
+        read.await
+    }
+
+    /// Reads one key from a nearby replica. The read requires read permission.
+    pub async fn get_near(
+        &self,
+        key: Bytes,
+        head: bool,
+        at: Revision,
+        deadline: Instant,
+    ) -> Result<Read, Error> {
+        self.enter(Asks::Key(Access::Read, &key), deadline).await?;
+        self.shared.router.get_near(key, head, at, deadline).await
+    }
+
+    /// Reads past versions of a key. The read requires read permission.
+    pub async fn history(
+        &self,
+        key: Bytes,
+        below: u64,
+        limit: usize,
+        deadline: Instant,
+    ) -> Result<(shard::Changes, Revision), Error> {
+        self.enter(Asks::Key(Access::Read, &key), deadline).await?;
+        let history = self.shared.router.history(key, below, limit, deadline);
+        history.await
+    }
+
+    /// Reads one page of a range. The read requires read permission on the range.
+    pub async fn list(
+        &self,
+        listing: &Listing,
+        at_least: Revision,
+        deadline: Instant,
+    ) -> Result<Page, Error> {
+        let asks = Asks::Range(Access::Read, &listing.start, &listing.end);
+        self.enter(asks, deadline).await?;
+        self.shared.router.list(listing, at_least, deadline).await
+    }
+
+    /// Executes a transaction. The principal needs permission for every branch.
+    pub async fn txn(
+        &self,
+        mut txn: Txn,
+        name: Option<IdempotencyKey>,
+        deadline: Instant,
+    ) -> Result<Transacted, Error> {
+        self.enter(Asks::Txn(&txn), deadline).await?;
+        self.allow_leases_of_txn(&mut txn, deadline).await?;
+        self.has_room_for_txn(&txn, deadline).await?;
+        let draft = self.draft_of(&txn);
+        let work = self.shared.router.txn(txn, name, deadline);
+        self.noted(draft, work.await).await
+    }
+
+    /// Like [`txn`](Self::txn), but a transaction in one group that changes nothing consumes no revision.
+    pub async fn txn_sparing(
+        &self,
+        mut txn: Txn,
+        sparing: Sparing,
+        next: &(dyn Fn() -> Instant + Sync),
+    ) -> Result<Transacted, Error> {
+        self.enter(Asks::Txn(&txn), next()).await?;
+        self.allow_leases_of_txn(&mut txn, next()).await?;
+        self.has_room_for_txn(&txn, next()).await?;
+        let draft = self.draft_of(&txn);
+        let work = self.shared.router.txn_sparing(txn, sparing, next);
+        self.noted(draft, work.await).await
+    }
+
+    /// Of a transaction that may write something.
+    fn draft_of(&self, txn: &Txn) -> Option<Draft> {
+        let written = self.is_audited().then(|| audit::written(txn))?;
+        match written.is_null() {
+            true => None,
+            false => self.draft("txn", || written),
+        }
+    }
+
+    /// Operations that the visitor may not do are refused, and the others are done.
+    pub async fn batch(&self, ops: Vec<Op>, deadline: Instant) -> Vec<Result<OpAnswer, Error>> {
+        if (self.is_system() || !self.asks_who()) && !self.has_quotas() {
+            return self.shared.router.batch(ops, deadline).await;
+        }
+        let mut answers = Vec::with_capacity(ops.len());
+        let mut allowed = Vec::new();
+        for op in ops {
+            let asks = match &op {
+                Op::Write(write) => of_write(write),
+                Op::Get { key } => Asks::Key(Access::Read, key),
+            };
+            let mut verdict = self.enter(asks, deadline).await;
+            if let (Ok(()), Op::Write(write)) = (&verdict, &op) {
+                verdict = self.allow_leases_of_write(write, deadline).await;
+            }
+            if let (Ok(()), Op::Write(write)) = (&verdict, &op) {
+                verdict = self.has_room(write, deadline).await;
+            }
+            if verdict.is_ok() {
+                allowed.push(op);
+            }
+            answers.push(verdict.err());
+        }
+        let mut done = self
+            .shared
+            .router
+            .batch(allowed, deadline)
+            .await
+            .into_iter();
+        let answers = answers.into_iter();
+        let answers = answers.map(|refused| match refused {
+            Some(refused) => Some(Err(refused)),
+            None => done.next(),
+        });
+        answers.flatten().collect()
+    }
+
+    /// For a store that takes the place of another one.
+    pub async fn skip_to(&self, to: Revision, deadline: Instant) -> Result<Revision, Error> {
+        self.allow(Asks::Duty(Duty::Admin), deadline).await?;
+        let draft = self.draft("skip_revisions", || to.0.into());
+        let work = self.shared.router.skip_to(to, deadline);
+        self.noted(draft, work.await).await
+    }
+
+    /// The first step of a compaction by age, so it requires the same privilege.
+    pub async fn revision_at_age(
+        &self,
+        age: Duration,
+        deadline: Instant,
+    ) -> Result<AgeLookup, Error> {
+        self.allow(Asks::Compact, deadline).await?;
+        self.shared.router.revision_at_age(age, deadline).await
+    }
+
+    /// Discards history up to a revision. Compaction requires its own privilege.
+    pub async fn compact(&self, revision: Revision, deadline: Instant) -> Result<(), Error> {
+        self.enter(Asks::Compact, deadline).await?;
+        let draft = self.draft("compact", || revision.0.into());
+        let work = self.shared.router.compact(revision, deadline);
+        self.noted(draft, work.await).await
+    }
+}
+
+/// What a condition says of a key is worth as much as reading it.
+fn of_write(write: &Write) -> Asks<'_> {
+    let access = match write.condition {
+        Some(_) => Access::ReadWrite,
+        None => Access::Write,
+    };
+    match &write.action {
+        Some(WriteAction::Txn(txn)) => Asks::Txn(txn),
+        _ => Asks::Key(access, &write.key),
+    }
+}
+
+/// With the cluster. Protocols ask for the right themselves, and say in their words that it isn't there.
+impl Frontend {
+    /// Sends an operator request to the placement group, if the principal has the privilege for it.
+    pub async fn operate(
+        &self,
+        operation: Operation,
+        deadline: Instant,
+    ) -> Result<Operated, PlacementError> {
+        let duty = match &operation {
+            Operation::Forecast(_) | Operation::Explain(_) => Duty::Status,
+            Operation::ChangeAccounts(_) => Duty::Admin,
+            _ => Duty::Rebalance,
+        };
+        let allowed = self.allow(Asks::Duty(duty), deadline).await;
+        allowed.map_err(|error| PlacementError::Refused(error.to_string()))?;
+        let draft = match duty {
+            Duty::Rebalance => self.draft("operate", || format!("{operation:?}").into()),
+            // What is only asked, and what is noted in better words.
+            Duty::None | Duty::Status | Duty::Admin => None,
+        };
+        let work = self.shared.router.operate(operation, deadline);
+        self.noted(draft, work.await).await
+    }
+
+    /// Sends an operator request to a group, if the principal has the privilege for it.
+    pub async fn ask_group(
+        &self,
+        group: u32,
+        body: &RequestBody,
+        deadline: Instant,
+    ) -> Result<Reply, Failure> {
+        let allowed = self.allow(Asks::Duty(Duty::Rebalance), deadline).await;
+        allowed.map_err(|error| Failure::Invalid(error.to_string()))?;
+        self.shared.router.ask_group(group, body, deadline).await
+    }
+}
+
+/// What tells nothing of keys.
+impl Frontend {
+    /// The settings.
+    #[inline]
+    pub fn options(&self) -> &RouterOptions {
+        self.shared.router.options()
+    }
+
+    /// The highest revision that this node has seen in a response.
+    #[inline]
+    pub fn highest(&self) -> Revision {
+        self.shared.router.highest()
+    }
+
+    /// The last revision that the oracle has granted.
+    pub async fn granted(&self, deadline: Instant) -> Result<Revision, Error> {
+        self.shared.router.granted(deadline).await
+    }
+
+    /// Rejects a revision that the oracle has not granted.
+    pub async fn check_granted(&self, at: Revision, deadline: Instant) -> Result<(), Error> {
+        self.shared.router.check_granted(at, deadline).await
+    }
+
+    /// A revision at which nearby replicas can serve the spans, if one is known.
+    pub async fn near_revision(
+        &self,
+        spans: &[Span],
+        deadline: Instant,
+    ) -> Result<Option<Revision>, Error> {
+        self.shared.router.near_revision(spans, deadline).await
+    }
+
+    /// The revision up to which a replica of every group of the spans is complete.
+    pub async fn lowest_revision(
+        &self,
+        spans: &[Span],
+        deadline: Instant,
+    ) -> Result<Revision, Error> {
+        self.shared.router.lowest_revision(spans, deadline).await
+    }
+
+    /// Whether the oracle answers a request that is sent now.
+    pub async fn has_oracle(&self) -> bool {
+        self.shared.router.has_oracle().await
+    }
+
+    /// Like [`has_oracle`](Self::has_oracle), but may return an earlier result instead of waiting.
+    pub async fn had_oracle(&self) -> bool {
+        self.shared.router.had_oracle().await
+    }
+
+    /// The newest cluster map, if this node has one.
+    #[inline]
+    pub fn map(&self) -> Option<Arc<ClusterMap>> {
+        self.shared.router.map()
+    }
+
+    /// Waits for a cluster map that is newer than `epoch`; `None` after the deadline.
+    pub async fn map_after(&self, epoch: Epoch, deadline: Instant) -> Option<Arc<ClusterMap>> {
+        self.shared.router.map_after(epoch, deadline).await
+    }
+
+    /// The last known leader of a group.
+    #[inline]
+    pub fn leader(&self, group: GroupId) -> Option<NodeId> {
+        self.shared.router.leader(group)
+    }
+
+    /// The last known leader and term of the placement group.
+    #[inline]
+    pub fn placement_facts(&self) -> PlacementFacts {
+        self.shared.router.placement_facts()
+    }
+
+    /// The placement leader's report on nodes and leaders; `None` after the deadline.
+    pub async fn placement_report(&self, deadline: Instant) -> Option<Reported> {
+        self.shared.router.placement_report(deadline).await
+    }
+
+    /// Names keys: for those who may see the state of the cluster.
+    pub async fn load(&self, deadline: Instant) -> Option<Load> {
+        self.shared.router.load(deadline).await
+    }
+
+    /// Whether the node has caught up and every data group responds.
+    pub async fn readiness(&self, deadline: Instant) -> Readiness {
+        self.shared.router.readiness(deadline).await
+    }
+
+    /// Whether the node has caught up and at least one data group responds.
+    pub async fn node_readiness(&self, deadline: Instant) -> Readiness {
+        self.shared.router.node_readiness(deadline).await
+    }
+
+    /// The health of the cluster according to the placement leader.
+    pub async fn health(&self, deadline: Instant) -> HealthSummary {
+        self.shared.router.health(deadline).await
+    }
+
+    /// Whether the node is about to stop.
+    #[inline]
+    pub fn is_leaving(&self) -> bool {
+        self.shared.router.is_leaving()
+    }
+}

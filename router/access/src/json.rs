@@ -1,0 +1,13 @@
+//! The JSON form of keys, which the audit log and the HTTP API share.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::Value;
+
+/// Bytes as text, or in base64 under another name.
+pub fn name(described: &mut Value, field: &str, bytes: &[u8]) {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => described[field] = text.into(),
+        Err(_) => described[format!("{field}64")] = STANDARD.encode(bytes).into(),
+    }
+}

@@ -1,0 +1,431 @@
+//! Lease operations and their authorization.
+//!
+//! A user with write permission on all keys may use any lease. For other users the rules are:
+//!
+//! | lease | renew, attach a key | revoke |
+//! |---|---|---|
+//! | the user's own | allowed | write permission on its keys |
+//! | another one, with keys | write permission on its keys | the same |
+//! | another one, without keys | only if it has no owner and is not a ZooKeeper session | the same |
+//!
+//! A key is attached to another user's lease only if the owner may write that key, so the owner can still revoke the lease.
+//!
+//! The check reads the lease before the operation is sent. It is not atomic with the operation.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use caucus_accounts::Access;
+use caucus_api::shard::{Put, Txn, Write};
+use caucus_api::{LeaseStepKind, TxnOp, WriteAction};
+use caucus_router::{Error, Granted, IdempotencyKey, LeaseError, LeaseStatus, Outcome};
+use futures::future::{join_all, try_join_all};
+use tokio::time::Instant;
+
+use super::Asks;
+use crate::Frontend;
+
+/// The number of leases whose keys one request reads concurrently.
+const LOOKUPS_MAX: usize = 32;
+
+/// The directory of the services recipe's index of health checks. An entry shares the lease of its instance.
+const CHECK_INDEX: &[u8] = b"/@checks/all/";
+
+/// Whether a key is an entry of the index, which only nodes write.
+pub fn is_index_key(key: &[u8]) -> bool {
+    key.starts_with(CHECK_INDEX)
+}
+
+/// An operation on an existing lease.
+#[derive(Debug, Clone)]
+enum Use {
+    Renew,
+    /// Attaches these keys.
+    Attach(Vec<Bytes>),
+    Revoke,
+    /// Ends the lease in a transaction. The group rejects this unless the same transaction deletes all keys of the lease.
+    Drop,
+}
+
+/// The operations of a transaction on leases that it does not grant itself.
+#[derive(Debug, Default)]
+struct Uses {
+    attached: BTreeMap<u64, Vec<Bytes>>,
+    dropped: BTreeSet<u64>,
+}
+
+impl Uses {
+    fn attach(&mut self, key: &Bytes, put: Option<&Put>, granted: &[u64]) {
+        if let Some(put) = put.filter(|put| put.lease != 0 && !granted.contains(&put.lease)) {
+            self.attached
+                .entry(put.lease)
+                .or_default()
+                .push(key.clone());
+        }
+    }
+
+    fn collect(&mut self, txn: &Txn) {
+        for branch in [&txn.then, &txn.otherwise] {
+            // A grant fails the transaction if the lease exists, so the rest of its branch uses a new lease.
+            let mut granted = Vec::new();
+            for operation in branch {
+                match &operation.operation {
+                    Some(TxnOp::Place(place)) => {
+                        self.attach(&place.key, place.put.as_ref(), &granted)
+                    }
+                    Some(TxnOp::Sequence(next)) => {
+                        self.attach(&next.prefix, next.put.as_ref(), &granted)
+                    }
+                    Some(TxnOp::Lease(step)) if step.kind() == LeaseStepKind::Grant => {
+                        granted.push(step.id)
+                    }
+                    Some(TxnOp::Lease(step)) => _ = self.dropped.insert(step.id),
+                    Some(TxnOp::Txn(inner)) => self.collect(inner),
+                    // The session password authorizes the ephemeral znodes of a session.
+                    Some(
+                        TxnOp::Znodes(_) | TxnOp::Range(_) | TxnOp::Remove(_) | TxnOp::Change(_),
+                    )
+                    | None => {}
+                }
+            }
+        }
+    }
+
+    fn into_list(self) -> Vec<(u64, Use)> {
+        let attached = self.attached.into_iter();
+        let attached = attached.map(|(id, keys)| (id, Use::Attach(keys)));
+        let dropped = self.dropped.into_iter().map(|id| (id, Use::Drop));
+        attached.chain(dropped).collect()
+    }
+}
+
+/// Records the owner in every grant of a transaction.
+fn set_owner(txn: &mut Txn, owner: &str) {
+    for operation in txn.then.iter_mut().chain(&mut txn.otherwise) {
+        if let Some(TxnOp::Txn(inner)) = &mut operation.operation {
+            set_owner(inner, owner);
+        } else if let Some(TxnOp::Lease(step)) = &mut operation.operation
+            && step.kind() == LeaseStepKind::Grant
+        {
+            owner.clone_into(&mut step.owner);
+        }
+    }
+}
+
+/// The router's lease operations.
+impl Frontend {
+    /// Grants a lease that the principal owns.
+    pub async fn grant(
+        &self,
+        id: Option<u64>,
+        ttl_s: u64,
+        name: Option<IdempotencyKey>,
+        deadline: Instant,
+    ) -> Result<Granted, LeaseError> {
+        self.enter(Asks::SignedIn, deadline).await?;
+        self.has_lease_left(deadline).await?;
+        let (router, owner) = (&self.shared.router, self.new_owner());
+        let granted = router.grant_to(owner, id, ttl_s, name, deadline).await?;
+        self.has_lease(&granted);
+        Ok(granted)
+    }
+
+    /// Chooses a lease id that belongs to the group of a key.
+    pub async fn draw_beside(
+        &self,
+        key: &[u8],
+        name: Option<IdempotencyKey>,
+        deadline: Instant,
+    ) -> Result<u64, Error> {
+        self.enter(Asks::SignedIn, deadline).await?;
+        self.shared.router.draw_beside(key, name, deadline).await
+    }
+
+    /// Renews a lease that the principal may use.
+    pub async fn keep_alive(&self, id: u64, deadline: Instant) -> Result<Duration, LeaseError> {
+        self.enter(Asks::SignedIn, deadline).await?;
+        if !self.may_use_all_leases() {
+            Box::pin(self.allow_uses(vec![(id, Use::Renew)], deadline)).await?;
+        }
+        self.shared.router.keep_alive(id, deadline).await
+    }
+
+    /// Fails if the principal may not renew one of the leases. Leases of other home groups are renewed regardless.
+    pub async fn keep_all_alive(
+        &self,
+        ids: Vec<u64>,
+        deadline: Instant,
+    ) -> Result<Vec<(u64, Option<Duration>)>, LeaseError> {
+        self.enter(Asks::SignedIn, deadline).await?;
+        if self.may_use_all_leases() {
+            return self.shared.router.keep_all_alive(ids, deadline).await;
+        }
+        Box::pin(self.check_and_renew(ids, deadline)).await
+    }
+
+    async fn check_and_renew(
+        &self,
+        ids: Vec<u64>,
+        deadline: Instant,
+    ) -> Result<Vec<(u64, Option<Duration>)>, LeaseError> {
+        // Each home group is checked and renewed separately, so an unavailable group does not let the others' leases expire.
+        let map = self.map();
+        let home = |id: u64| {
+            map.as_ref()
+                .map(|map| map.owner(map.ring().lease_vnode(id)))
+        };
+        let mut homes: BTreeMap<_, Vec<u64>> = BTreeMap::new();
+        for id in &ids {
+            homes.entry(home(*id)).or_default().push(*id);
+        }
+        let renewals = homes.into_values().map(|ids| async move {
+            let uses = ids.iter().map(|id| (*id, Use::Renew)).collect();
+            self.allow_uses(uses, deadline).await?;
+            self.shared.router.keep_all_alive(ids, deadline).await
+        });
+        let mut ttls = BTreeMap::new();
+        for renewed in join_all(renewals).await {
+            ttls.extend(renewed?);
+        }
+        let ttl = |id: u64| (id, ttls.get(&id).copied().flatten());
+        Ok(ids.into_iter().map(ttl).collect())
+    }
+
+    /// The TTL of a lease, which every user may read.
+    pub async fn lease(&self, id: u64, deadline: Instant) -> Result<LeaseStatus, LeaseError> {
+        self.enter(Asks::SignedIn, deadline).await?;
+        self.shared.router.lease(id, deadline).await
+    }
+
+    /// The keys of a lease. The principal needs read permission on all of them.
+    pub async fn lease_keys(
+        &self,
+        lease: &LeaseStatus,
+        deadline: Instant,
+    ) -> Result<Vec<Bytes>, LeaseError> {
+        self.enter(Asks::SignedIn, deadline).await?;
+        let keys = self.shared.router.lease_keys(lease, deadline).await?;
+        for key in &keys {
+            self.allow(Asks::Key(Access::Read, key), deadline).await?;
+        }
+        Ok(keys)
+    }
+
+    /// All leases for a principal that may read all keys. Other users see their own leases, and ownerless leases whose keys
+    /// they may read.
+    pub async fn leases(&self, deadline: Instant) -> Result<Vec<LeaseStatus>, LeaseError> {
+        self.enter(Asks::SignedIn, deadline).await?;
+        let leases = self.shared.router.leases(deadline).await?;
+        if self.may(Asks::Range(Access::Read, &[], &[])) {
+            return Ok(leases);
+        }
+        let (ownerless, mut visible): (Vec<_>, Vec<_>) = leases.into_iter().partition(is_ownerless);
+        visible.retain(|lease| self.owns(lease));
+        for chunk in ownerless.chunks(LOOKUPS_MAX) {
+            let keys = chunk.iter().map(|lease| self.client_keys(lease, deadline));
+            let keys = try_join_all(keys).await?;
+            for (lease, keys) in chunk.iter().zip(keys) {
+                if self.may_all_of(Access::Read, &keys) {
+                    visible.push(lease.clone());
+                }
+            }
+        }
+        visible.sort_unstable_by_key(|lease| lease.id);
+        Ok(visible)
+    }
+
+    /// Revokes a lease that the principal may use, and deletes its keys.
+    pub async fn revoke(&self, id: u64, deadline: Instant) -> Result<(), LeaseError> {
+        if !self.may_use_all_leases() {
+            self.enter(Asks::SignedIn, deadline).await?;
+            Box::pin(self.allow_uses(vec![(id, Use::Revoke)], deadline)).await?;
+        }
+        self.revoke_allowed(id, deadline).await
+    }
+
+    /// Revokes the lease of a recipe after its key was deleted. The deletion is applied already, so a lease that the principal
+    /// may not revoke is left to expire, and an error never claims that nothing was applied.
+    pub async fn revoke_released(&self, id: u64, deadline: Instant) -> Result<(), Error> {
+        let revoked = async {
+            if !self.may_use_all_leases() {
+                let lease = self.shared.router.lease(id, deadline).await?;
+                if !self.may_use(&lease, &Use::Revoke, deadline).await? {
+                    return Ok(());
+                }
+            }
+            self.revoke_allowed(id, deadline).await
+        };
+        match Box::pin(revoked).await {
+            Ok(()) | Err(LeaseError::NotFound | LeaseError::Exists) => Ok(()),
+            Err(LeaseError::Store(error)) => Err(Error {
+                outcome: Outcome::Unknown,
+                ..error
+            }),
+        }
+    }
+
+    async fn revoke_allowed(&self, id: u64, deadline: Instant) -> Result<(), LeaseError> {
+        let draft = self.draft("revoke_lease", || id.to_string().into());
+        let work = self.shared.router.revoke(id, deadline);
+        self.noted(draft, work.await).await
+    }
+}
+
+/// Authorization.
+impl Frontend {
+    /// Refuses a write that attaches its key to a lease which the principal may not use.
+    pub(super) async fn allow_leases_of_write(
+        &self,
+        write: &Write,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let mut uses = Uses::default();
+        if let Some(WriteAction::Put(put)) = &write.action
+            && put.lease != 0
+            && !self.may_use_all_leases()
+        {
+            uses.attach(&write.key, Some(put), &[]);
+        } else if let Some(WriteAction::Txn(txn)) = &write.action
+            && !self.may_use_all_leases()
+        {
+            uses.collect(txn);
+        } else {
+            return Ok(());
+        }
+        Box::pin(self.allow_uses(uses.into_list(), deadline)).await
+    }
+
+    /// The same for a transaction. The principal also becomes the owner of the leases that the transaction grants.
+    pub(super) async fn allow_leases_of_txn(
+        &self,
+        txn: &mut Txn,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        if let Some(owner) = self.new_owner() {
+            set_owner(txn, owner);
+        }
+        if self.may_use_all_leases() {
+            return Ok(());
+        }
+        let mut uses = Uses::default();
+        uses.collect(txn);
+        match uses.into_list() {
+            uses if uses.is_empty() => Ok(()),
+            uses => Box::pin(self.allow_uses(uses, deadline)).await,
+        }
+    }
+
+    /// A lease that does not exist passes: the operation itself reports that.
+    async fn allow_uses(&self, uses: Vec<(u64, Use)>, deadline: Instant) -> Result<(), Error> {
+        let not_applied = |error: Error| Error {
+            outcome: Outcome::NotApplied,
+            ..error
+        };
+        let ids: Vec<u64> = uses.iter().map(|(id, _)| *id).collect();
+        let leases = self.shared.router.leases_by_id(&ids, deadline).await;
+        let leases = leases.map_err(not_applied)?.into_iter();
+        let leases: BTreeMap<u64, LeaseStatus> = leases.map(|lease| (lease.id, lease)).collect();
+        for chunk in uses.chunks(LOOKUPS_MAX) {
+            let mut checks = Vec::with_capacity(chunk.len());
+            for (id, usage) in chunk {
+                if let Some(lease) = leases.get(id) {
+                    checks.push(self.allow_use(lease, usage, deadline));
+                }
+            }
+            try_join_all(checks).await.map_err(not_applied)?;
+        }
+        Ok(())
+    }
+
+    async fn allow_use(
+        &self,
+        lease: &LeaseStatus,
+        usage: &Use,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        if self.may_use(lease, usage, deadline).await? {
+            return Ok(());
+        }
+        // A permission may have been granted through another node just now.
+        let version = self.accounts_version();
+        self.shared.roster.refresh(deadline).await;
+        if self.accounts_version() != version && self.may_use(lease, usage, deadline).await? {
+            return Ok(());
+        }
+        self.allow(Asks::Lease(lease.id), deadline).await
+    }
+
+    async fn may_use(
+        &self,
+        lease: &LeaseStatus,
+        usage: &Use,
+        deadline: Instant,
+    ) -> Result<bool, Error> {
+        let is_own = self.owns(lease);
+        if is_own && !matches!(usage, Use::Revoke) {
+            return Ok(true);
+        }
+        let keys = self.client_keys(lease, deadline).await?;
+        if keys.is_empty() {
+            return Ok(is_own || is_ownerless(lease));
+        }
+        Ok(match usage {
+            Use::Drop => true,
+            Use::Renew | Use::Revoke => self.may_all_of(Access::Write, &keys),
+            Use::Attach(new) => {
+                self.may_all_of(Access::Write, &keys) && self.owner_may_write(lease, new)
+            }
+        })
+    }
+
+    /// The keys of a lease, without the index entries that nodes attach to the leases of service instances.
+    async fn client_keys(
+        &self,
+        lease: &LeaseStatus,
+        deadline: Instant,
+    ) -> Result<Vec<Bytes>, Error> {
+        match self.shared.router.lease_keys(lease, deadline).await {
+            Ok(keys) => Ok(keys.into_iter().filter(|key| !is_index_key(key)).collect()),
+            Err(LeaseError::NotFound | LeaseError::Exists) => Ok(Vec::new()),
+            Err(LeaseError::Store(error)) => Err(error),
+        }
+    }
+
+    /// Whether the owner of a lease, if that user exists, may write keys. A ZooKeeper session accepts only its own znodes.
+    fn owner_may_write(&self, lease: &LeaseStatus, keys: &[Bytes]) -> bool {
+        let known = self.shared.roster.now();
+        let owner = lease.owner.as_deref().zip(known.as_deref());
+        let rights = owner.and_then(|(owner, known)| known.rights(owner));
+        !lease.is_session
+            && rights.is_none_or(|rights| keys.iter().all(|key| rights.may(Access::Write, key)))
+    }
+
+    fn may(&self, asks: Asks<'_>) -> bool {
+        matches!(self.judge(&asks), Some(Ok(())))
+    }
+
+    fn may_all_of(&self, access: Access, keys: &[Bytes]) -> bool {
+        keys.iter().all(|key| self.may(Asks::Key(access, key)))
+    }
+
+    fn may_use_all_leases(&self) -> bool {
+        self.may(Asks::Range(Access::Write, &[], &[]))
+    }
+
+    fn owns(&self, lease: &LeaseStatus) -> bool {
+        lease.owner.is_some() && lease.owner.as_deref() == self.principal().name()
+    }
+
+    /// The owner to record in a grant. Below the required format level, replicas of older releases would drop it.
+    fn new_owner(&self) -> Option<&str> {
+        self.principal()
+            .name()
+            .filter(|_| self.records_privileges())
+    }
+}
+
+/// Whether only its keys protect a lease: it was granted without authentication, or before owners were recorded.
+fn is_ownerless(lease: &LeaseStatus) -> bool {
+    lease.owner.is_none() && !lease.is_session
+}

@@ -1,0 +1,180 @@
+//! Authentication and authorization.
+//!
+//! ```text
+//!  request ─▶ entry: token, password, certificate ─▶ Frontend of a principal
+//!                                                       │ get, write, txn, watches, … (guard, leases)
+//!                                                       ▼
+//!                                        asks ─▶ Rights by the roster ─▶ Router
+//! ```
+//!
+//! Protocols and recipes reach the router only through the methods of this crate, so a new route cannot skip the permission
+//! check. Every [`Frontend`] has a principal, which is anonymous until `admit` authenticates a client. Only
+//! [`Frontend::as_system`] bypasses the checks.
+//!
+//! A denied request is checked again with the newest users and roles, so a granted permission applies on all nodes at once.
+//! Revoking a permission returns once every live node enforces the change.
+
+mod accounts;
+mod asks;
+mod audit;
+mod contents;
+mod entry;
+mod execute;
+mod extensions;
+mod frontend;
+mod guard;
+pub mod json;
+mod leases;
+mod limits;
+mod metrics;
+mod passwords;
+mod principal;
+mod quiet;
+mod tokens;
+mod watches;
+
+use std::sync::Arc;
+
+pub use caucus_client::Roster;
+use caucus_router::{Denial, Error, Outcome, Reason};
+use tokio::time::{Instant, sleep};
+
+pub use self::accounts::{About, Unchanged};
+pub use self::asks::Asks;
+pub use self::audit::Audit;
+pub use self::contents::{ContentsError, Wanted};
+pub use self::entry::{Peer, Seen, cookie};
+pub use self::execute::Done;
+pub use self::frontend::Frontend;
+pub use self::leases::is_index_key;
+pub(crate) use self::limits::Account;
+pub use self::metrics::describe as describe_metrics;
+pub(crate) use self::passwords::Passwords;
+pub(crate) use self::principal::{Caller, Principal};
+pub use self::quiet::Lately;
+pub use self::watches::Watches;
+
+impl Frontend {
+    #[inline]
+    fn for_caller(&self, caller: Arc<Caller>) -> Frontend {
+        Frontend {
+            shared: self.shared.clone(),
+            caller,
+        }
+    }
+
+    /// A handle with every permission. It is for the node's background work, and for work that is shared by clients which were
+    /// each authorized before.
+    #[must_use]
+    pub fn as_system(&self) -> Frontend {
+        self.for_caller(Arc::new(Caller {
+            principal: Principal::System,
+            from: None,
+        }))
+    }
+
+    /// The identity on whose behalf this handle acts.
+    #[inline]
+    pub(crate) fn principal(&self) -> &Principal {
+        &self.caller.principal
+    }
+
+    /// The user name, if the principal is a user.
+    pub fn user_name(&self) -> Option<&str> {
+        self.principal().name()
+    }
+
+    #[inline]
+    fn is_system(&self) -> bool {
+        matches!(self.principal(), Principal::System)
+    }
+
+    /// Whether the cluster's format level records lease owners and the compaction privilege.
+    pub fn records_privileges(&self) -> bool {
+        let map = self.map();
+        map.is_some_and(|map| map.under_way().level >= caucus_ring::PRIVILEGES_LEVEL)
+    }
+
+    /// Logs why a client is refused, at a limited rate. Failed authentication and missing permissions have separate budgets.
+    fn log_denial(&self, user: Option<&str>, denial: &Denial) {
+        let (budget, what) = match denial {
+            Denial::NoRight(_) => (&self.shared.denial_log, "permission denied"),
+            Denial::NotSignedIn
+            | Denial::UnknownCommonName(_)
+            | Denial::BadToken
+            | Denial::BadPassword
+            | Denial::Crowded => (&self.shared.authentication_log, "authentication failed"),
+        };
+        let reason = denial.to_string();
+        if let Some(suppressed) = budget.admit(self.caller.from, &reason) {
+            let from = self.caller.from.map(tracing::field::display);
+            tracing::warn!(from, user, reason, suppressed, "client refused: {what}");
+        }
+    }
+
+    /// Whether rights are checked, as far as is known.
+    #[inline]
+    pub fn is_guarded(&self) -> bool {
+        let known = self.shared.roster.now();
+        known.as_ref().is_none_or(|known| known.accounts().is_on())
+    }
+
+    /// Whether it matters who sends a request.
+    #[inline]
+    pub fn asks_who(&self) -> bool {
+        self.is_audited() || self.is_guarded()
+    }
+
+    /// Refuses an action that the principal may not perform.
+    ///
+    /// # Errors
+    ///
+    /// [`Reason::Denied`]; or the permissions cannot be loaded from the placement group.
+    pub async fn allow(&self, asks: Asks<'_>, deadline: Instant) -> Result<(), Error> {
+        match self.judge(&asks) {
+            Some(Ok(())) => Ok(()),
+            _ => Box::pin(self.allow_by_news(asks, deadline)).await,
+        }
+    }
+
+    /// Like `allow`, and counts one request against the user's rate limit.
+    async fn enter(&self, asks: Asks<'_>, deadline: Instant) -> Result<(), Error> {
+        self.allow(asks, deadline).await?;
+        self.spend(asks.is_write())
+    }
+
+    /// `None`: nothing is known yet.
+    #[inline]
+    pub fn judge(&self, asks: &Asks<'_>) -> Option<Result<(), Denial>> {
+        let known = self.shared.roster.now();
+        self.principal().judge(known.as_deref(), asks)
+    }
+
+    #[cold]
+    async fn allow_by_news(&self, asks: Asks<'_>, deadline: Instant) -> Result<(), Error> {
+        let outcome = match asks.is_write() {
+            true => Outcome::NotApplied,
+            false => Outcome::Read,
+        };
+        loop {
+            let is_new = self.shared.roster.refresh(deadline).await;
+            let reason = match self.judge(&asks) {
+                Some(Ok(())) => return Ok(()),
+                Some(Err(denial)) => {
+                    self.log_denial(self.principal().name(), &denial);
+                    Reason::Denied(denial)
+                }
+                None if is_new || Instant::now() >= deadline => {
+                    let why = "cannot load permissions: placement group unavailable".to_owned();
+                    Reason::Unavailable(why)
+                }
+                None => {
+                    sleep(std::time::Duration::from_millis(50)).await;
+                    continue;
+                }
+            };
+            self.note_denial(&asks).await;
+            return Err(Error { reason, outcome });
+        }
+    }
+}

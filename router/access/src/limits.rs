@@ -1,0 +1,429 @@
+//! How much somebody gets: requests, watches and leases of a user at this node, and keys and bytes below a prefix.
+//!
+//! What there is below a prefix is counted by whoever writes there, at most once a second, and more seldom if counting takes long.
+//! So a burst can go beyond a quota, and what was deleted counts for a moment longer.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use caucus_accounts::{Limits, Quota};
+use caucus_api::range::prefix_end;
+use caucus_api::shard::change::By;
+use caucus_api::shard::{Txn, Write};
+use caucus_api::{TxnOp, WriteAction, ZnodeStepKind, znode};
+use caucus_ring::Revision;
+use caucus_router::{Error, Granted, LeaseError, Listing, Op, OpAnswer, Outcome, Reason};
+use tokio::time::{Instant, timeout_at};
+
+use super::Principal;
+use crate::Frontend;
+use crate::metrics::{self, Limit};
+
+/// A user who was silent may send so much at once.
+const BURST: Duration = Duration::from_secs(1);
+/// Nothing is counted again before.
+const COUNTED_FOR: Duration = Duration::from_secs(1);
+/// Counting takes at most this part of the time of one core.
+const COUNTING_PART: u32 = 20;
+/// Leases are looked for again that often, while a user has as many as allowed.
+const LOOK_AGAIN: Duration = Duration::from_secs(1);
+
+/// What users have at this node, and what there is below prefixes.
+#[derive(Default)]
+pub(crate) struct Account {
+    users: Mutex<HashMap<Arc<str>, Had>>,
+    meters: Mutex<HashMap<Bytes, Arc<Meter>>>,
+}
+
+/// What one user has.
+#[derive(Default)]
+struct Had {
+    /// When all that was asked for would have been done at the allowed rate.
+    due: Option<Instant>,
+    /// One more than there are open watches.
+    watches: Arc<()>,
+    leases: HashSet<u64>,
+    /// When it was last seen which of the leases still live.
+    looked: Option<Instant>,
+}
+
+/// An open watch of a user with a limit, as long as somebody has it.
+pub(super) struct Ticket {
+    _one: Arc<()>,
+}
+
+/// What there is below one prefix.
+#[derive(Default)]
+struct Meter {
+    used: Mutex<Option<Used>>,
+    /// Held while somebody counts.
+    counting: tokio::sync::Mutex<()>,
+}
+
+#[derive(Clone, Copy)]
+struct Used {
+    keys: u64,
+    bytes: u64,
+    /// The next count is due.
+    until: Instant,
+}
+
+/// A key that is about to be written.
+struct Growth {
+    key: Bytes,
+    /// Of its new value, or of what is appended to the one that it has.
+    bytes: u64,
+    appends: bool,
+}
+
+impl Growth {
+    fn new(key: &Bytes, value: usize) -> Growth {
+        Growth {
+            key: key.clone(),
+            bytes: value as u64,
+            appends: false,
+        }
+    }
+
+    /// Keys and bytes that there will be more. `before`: its value.
+    fn over(&self, before: Option<u64>) -> (u64, u64) {
+        match before {
+            None => (1, self.key.len() as u64 + self.bytes),
+            Some(_) if self.appends => (0, self.bytes),
+            Some(before) => (0, self.bytes.saturating_sub(before)),
+        }
+    }
+}
+
+fn limited(limit: Limit, is_write: bool, why: String) -> Error {
+    metrics::refused_at(limit).increment(1);
+    Error {
+        reason: Reason::Limited(why),
+        outcome: match is_write {
+            true => Outcome::NotApplied,
+            false => Outcome::Read,
+        },
+    }
+}
+
+impl Frontend {
+    /// The limits of the visitor, if there are any.
+    fn limits(&self) -> Option<(&Arc<str>, Limits)> {
+        let Principal::User { name, rights, .. } = self.principal() else {
+            return None;
+        };
+        let limits = rights.as_ref()?.1.limits();
+        (limits != Limits::default()).then_some((name, limits))
+    }
+
+    /// Counts a request of the visitor.
+    pub(super) fn spend(&self, is_write: bool) -> Result<(), Error> {
+        let Some((name, limits)) = self.limits().filter(|(_, limits)| limits.requests > 0) else {
+            return Ok(());
+        };
+        let now = Instant::now();
+        let mut users = self.shared.account.users();
+        let had = users.entry(name.clone()).or_default();
+        let due = had.due.map_or(now, |due| due.max(now));
+        if due > now + BURST {
+            let why = format!(
+                "the user `{name}` may send {} requests a second to a node",
+                limits.requests
+            );
+            return Err(limited(Limit::Requests, is_write, why));
+        }
+        had.due = Some(due + Duration::from_secs(1) / limits.requests);
+        Ok(())
+    }
+
+    /// Counts a watch of the visitor, until the ticket goes.
+    pub(super) fn watch_one_more(&self) -> Result<Option<Ticket>, Error> {
+        let Some((name, limits)) = self.limits().filter(|(_, limits)| limits.watches > 0) else {
+            return Ok(None);
+        };
+        let mut users = self.shared.account.users();
+        let had = users.entry(name.clone()).or_default();
+        if Arc::strong_count(&had.watches) > limits.watches as usize {
+            let why = format!(
+                "the user `{name}` may have {} watches at a node",
+                limits.watches
+            );
+            return Err(limited(Limit::Watches, false, why));
+        }
+        let one = had.watches.clone();
+        Ok(Some(Ticket { _one: one }))
+    }
+
+    /// Whether the visitor may have one more lease.
+    pub(super) async fn has_lease_left(&self, deadline: Instant) -> Result<(), LeaseError> {
+        let Some((name, limits)) = self.limits().filter(|(_, limits)| limits.leases > 0) else {
+            return Ok(());
+        };
+        let max = limits.leases as usize;
+        let now = Instant::now();
+        let is_looking = {
+            let mut users = self.shared.account.users();
+            let had = users.entry(name.clone()).or_default();
+            if had.leases.len() < max {
+                return Ok(());
+            }
+            let is_due = had.looked.is_none_or(|looked| now > looked + LOOK_AGAIN);
+            if is_due {
+                had.looked = Some(now);
+            }
+            is_due
+        };
+        if is_looking {
+            let alive = self.shared.router.leases(deadline).await?;
+            let alive: HashSet<u64> = alive.iter().map(|lease| lease.id).collect();
+            let mut users = self.shared.account.users();
+            let had = users.entry(name.clone()).or_default();
+            had.leases.retain(|lease| alive.contains(lease));
+            if had.leases.len() < max {
+                return Ok(());
+            }
+        }
+        let why = format!("the user `{name}` may have {max} leases from a node");
+        Err(limited(Limit::Leases, true, why).into())
+    }
+
+    /// Counts a lease that the visitor got.
+    pub(super) fn has_lease(&self, granted: &Granted) {
+        if let Some((name, _)) = self.limits().filter(|(_, limits)| limits.leases > 0) {
+            let mut users = self.shared.account.users();
+            let had = users.entry(name.clone()).or_default();
+            had.leases.insert(granted.id);
+        }
+    }
+
+    /// Whether there are quotas: most stores have none.
+    #[inline]
+    pub(super) fn has_quotas(&self) -> bool {
+        let known = self.shared.roster.now();
+        known
+            .as_ref()
+            .is_some_and(|known| !known.accounts().quotas().is_empty())
+    }
+
+    /// Whether there is room for a write.
+    pub(super) async fn has_room(&self, write: &Write, deadline: Instant) -> Result<(), Error> {
+        if !self.has_quotas() {
+            return Ok(());
+        }
+        let mut growth = Vec::new();
+        match &write.action {
+            Some(WriteAction::Delete(_)) | None => {}
+            Some(WriteAction::Txn(txn)) => grown_by(txn, &mut growth),
+            Some(WriteAction::Put(put)) => growth.push(Growth::new(&write.key, put.value.len())),
+            Some(_) => growth.push(Growth::new(&write.key, 0)),
+        }
+        self.has_room_for(growth, deadline).await
+    }
+
+    /// Whether there is room for all that a transaction may write.
+    pub(super) async fn has_room_for_txn(&self, txn: &Txn, deadline: Instant) -> Result<(), Error> {
+        if !self.has_quotas() {
+            return Ok(());
+        }
+        let mut growth = Vec::new();
+        grown_by(txn, &mut growth);
+        self.has_room_for(growth, deadline).await
+    }
+
+    async fn has_room_for(&self, growth: Vec<Growth>, deadline: Instant) -> Result<(), Error> {
+        let Some(known) = self.shared.roster.now().clone() else {
+            return Ok(());
+        };
+        for quota in known.accounts().quotas() {
+            let below = |growth: &&Growth| growth.key.starts_with(&quota.prefix);
+            let below: Vec<&Growth> = growth.iter().filter(below).collect();
+            if !below.is_empty() {
+                self.fits(quota, &below, deadline).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn fits(&self, quota: &Quota, below: &[&Growth], until: Instant) -> Result<(), Error> {
+        let used = self.used(quota, until).await?;
+        let all = below.iter().map(|growth| growth.over(None).1).sum();
+        if over(quota, used, below.len() as u64, all).is_none() {
+            return Ok(());
+        }
+        // What is there already makes room for what replaces it.
+        let keys = below.iter().map(|growth| Op::Get {
+            key: growth.key.clone(),
+        });
+        let there = self.shared.router.batch(keys.collect(), until).await;
+        let (mut keys, mut bytes) = (0, 0);
+        for (growth, there) in below.iter().zip(there) {
+            let before = match there? {
+                OpAnswer::Read(read) => read.record.map(|record| record.value.len() as u64),
+                OpAnswer::Written(_) => None,
+            };
+            let more = growth.over(before);
+            keys += more.0;
+            bytes += more.1;
+        }
+        let Some((limit, most)) = over(quota, used, keys, bytes) else {
+            return Ok(());
+        };
+        let prefix = String::from_utf8_lossy(&quota.prefix);
+        let why = format!("there may be {most} {} below `{prefix}`", limit.name());
+        Err(limited(limit, true, why))
+    }
+
+    /// What there is below the prefix of a quota, as it was counted last.
+    async fn used(&self, quota: &Quota, deadline: Instant) -> Result<Used, Error> {
+        let meter = self.shared.account.meter(&quota.prefix);
+        let known = meter.known();
+        if let Some(used) = known {
+            // The count comes too late for this write, and in time for the next ones.
+            if used.until <= Instant::now() && meter.counting.try_lock().is_ok() {
+                let (frontend, quota) = (self.as_system(), quota.clone());
+                let deadline = Instant::now() + self.options().timeout_max;
+                tokio::spawn(async move { frontend.count(&meter, &quota, deadline).await });
+            }
+            return Ok(used);
+        }
+        self.count(&meter, quota, deadline).await
+    }
+
+    /// Counts, or waits for who does.
+    async fn count(&self, meter: &Meter, quota: &Quota, until: Instant) -> Result<Used, Error> {
+        let Ok(_counting) = timeout_at(until, meter.counting.lock()).await else {
+            return Err(Error {
+                reason: Reason::Deadline,
+                outcome: Outcome::NotApplied,
+            });
+        };
+        let begun = Instant::now();
+        if let Some(used) = meter.known().filter(|used| used.until > begun) {
+            return Ok(used);
+        }
+        let listing = Listing {
+            start: quota.prefix.clone(),
+            end: prefix_end(&quota.prefix).unwrap_or_default(),
+            limit: 1,
+            count_only: true,
+            ..Listing::default()
+        };
+        let page = self.shared.router.list(&listing, Revision(0), until).await;
+        let page = page.map_err(|error| Error {
+            outcome: Outcome::NotApplied,
+            ..error
+        })?;
+        let used = Used {
+            keys: page.count,
+            bytes: page.bytes,
+            until: begun + COUNTED_FOR.max(begun.elapsed() * COUNTING_PART),
+        };
+        metrics::show_used(&quota.prefix, used.keys, used.bytes);
+        *meter.used.lock().expect("no panic under this lock") = Some(used);
+        Ok(used)
+    }
+
+    /// Keys and bytes below the prefix of a quota.
+    pub async fn used_below(&self, quota: &Quota, deadline: Instant) -> Result<(u64, u64), Error> {
+        let meter = self.shared.account.meter(&quota.prefix);
+        let used = self.count(&meter, quota, deadline).await?;
+        Ok((used.keys, used.bytes))
+    }
+}
+
+impl Account {
+    fn users(&self) -> std::sync::MutexGuard<'_, HashMap<Arc<str>, Had>> {
+        self.users.lock().expect("no panic under this lock")
+    }
+
+    fn meter(&self, prefix: &Bytes) -> Arc<Meter> {
+        let mut meters = self.meters.lock().expect("no panic under this lock");
+        meters.entry(prefix.clone()).or_default().clone()
+    }
+}
+
+impl Meter {
+    fn known(&self) -> Option<Used> {
+        *self.used.lock().expect("no panic under this lock")
+    }
+}
+
+/// The limit that so much more would be beyond, and how high it is.
+fn over(quota: &Quota, used: Used, keys: u64, bytes: u64) -> Option<(Limit, u64)> {
+    let is_over = |most: u64, used: u64, more: u64| most > 0 && more > 0 && used + more > most;
+    if is_over(quota.keys, used.keys, keys) {
+        return Some((Limit::Keys, quota.keys));
+    }
+    is_over(quota.bytes, used.bytes, bytes).then_some((Limit::Bytes, quota.bytes))
+}
+
+/// All branches count: which of them is taken is known too late.
+fn grown_by(txn: &Txn, growth: &mut Vec<Growth>) {
+    for operation in txn.then.iter().chain(&txn.otherwise) {
+        match &operation.operation {
+            Some(TxnOp::Place(place)) => {
+                let value = place.put.as_ref().map_or(0, |put| put.value.len());
+                growth.push(Growth::new(&place.key, value));
+            }
+            Some(TxnOp::Change(change)) => {
+                let appended = match &change.by {
+                    Some(By::Append(bytes)) => bytes.len(),
+                    _ => 0,
+                };
+                growth.push(Growth {
+                    appends: true,
+                    ..Growth::new(&change.key, appended)
+                });
+            }
+            Some(TxnOp::Sequence(sequence)) => {
+                let value = sequence.put.as_ref().map_or(0, |put| put.value.len());
+                growth.push(Growth::new(&sequence.prefix, value));
+            }
+            Some(TxnOp::Znodes(asked)) => {
+                let new = asked.steps.iter().filter(|step| {
+                    matches!(step.kind(), ZnodeStepKind::Create | ZnodeStepKind::Set)
+                });
+                growth.extend(new.map(|step| {
+                    Growth::new(&znode::key(&asked.root, &step.path), step.data.len())
+                }));
+            }
+            Some(TxnOp::Txn(inner)) => grown_by(inner, growth),
+            Some(TxnOp::Range(_) | TxnOp::Remove(_) | TxnOp::Lease(_)) | None => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_appended_needs_room_and_what_is_shorter_doesnt() {
+        let mut growth = Growth::new(&Bytes::from_static(b"key"), 10);
+        assert_eq!(growth.over(None), (1, 13));
+        assert_eq!(growth.over(Some(4)), (0, 6));
+        assert_eq!(growth.over(Some(40)), (0, 0));
+        growth.appends = true;
+        assert_eq!(growth.over(Some(40)), (0, 10));
+    }
+
+    #[test]
+    fn what_replaces_needs_no_room_and_what_is_new_does() {
+        let quota = Quota {
+            prefix: Bytes::from_static(b"/a/"),
+            keys: 10,
+            bytes: 100,
+        };
+        let until = Instant::now();
+        let used = |keys, bytes| Used { keys, bytes, until };
+        assert_eq!(over(&quota, used(9, 99), 1, 1), None);
+        assert_eq!(over(&quota, used(10, 50), 1, 1), Some((Limit::Keys, 10)));
+        assert_eq!(over(&quota, used(9, 99), 1, 2), Some((Limit::Bytes, 100)));
+        // Beyond both since they were lowered.
+        assert_eq!(over(&quota, used(20, 200), 0, 0), None);
+        let open = Quota { keys: 0, ..quota };
+        assert_eq!(over(&open, used(20, 0), 1, 1), None);
+    }
+}

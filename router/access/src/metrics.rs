@@ -1,0 +1,46 @@
+//! Metrics of user limits and quotas.
+
+use metrics::{Counter, counter, gauge};
+
+caucus_metrics::table! {
+    /// Requests that were refused at a limit of a user or of a prefix, by limit
+    pub(crate) LIMITS_REFUSALS_TOTAL = describe_counter "caucus_limits_refusals_total" in Count by "limit";
+    /// Keys below a prefix that has a quota, as this node counted them last
+    pub(crate) LIMITS_QUOTA_KEYS = describe_gauge "caucus_limits_quota_keys" in Count by "prefix";
+    /// Bytes of keys and values below a prefix that has a quota, as this node counted them last
+    pub(crate) LIMITS_QUOTA_BYTES = describe_gauge "caucus_limits_quota_bytes" in Bytes by "prefix";
+}
+
+/// Something that a user or a prefix can have too much of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Limit {
+    Requests,
+    Watches,
+    Leases,
+    Keys,
+    Bytes,
+}
+
+impl Limit {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Limit::Requests => "requests",
+            Limit::Watches => "watches",
+            Limit::Leases => "leases",
+            Limit::Keys => "keys",
+            Limit::Bytes => "bytes",
+        }
+    }
+}
+
+/// Refusals at a limit.
+pub(crate) fn refused_at(limit: Limit) -> Counter {
+    counter!(LIMITS_REFUSALS_TOTAL, "limit" => limit.name())
+}
+
+/// Shows what there is below a prefix.
+pub(crate) fn show_used(prefix: &[u8], keys: u64, bytes: u64) {
+    let prefix = String::from_utf8_lossy(prefix).into_owned();
+    gauge!(LIMITS_QUOTA_KEYS, "prefix" => prefix.clone()).set(keys as f64);
+    gauge!(LIMITS_QUOTA_BYTES, "prefix" => prefix).set(bytes as f64);
+}

@@ -1,0 +1,112 @@
+//! Watches of a visitor: they end when the right to them does.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use caucus_accounts::Access;
+use caucus_ring::Revision;
+use caucus_router::Error;
+use caucus_router::watch::{End, WatchMessage, WatchSpec, WatchUpdate};
+use tokio::time::Instant;
+
+use super::Asks;
+use super::limits::Ticket;
+use crate::Frontend;
+
+/// As those of the router.
+pub struct Watches {
+    router: Frontend,
+    watches: caucus_router::watch::Watches,
+    /// What each of them sees, and the version of the accounts by which it may.
+    seen: HashMap<u64, Seen>,
+}
+
+struct Seen {
+    start: Bytes,
+    end: Option<Bytes>,
+    version: u64,
+    _ticket: Option<Ticket>,
+}
+
+impl Seen {
+    fn asks(&self) -> Asks<'_> {
+        match &self.end {
+            Some(end) => Asks::Range(Access::Read, &self.start, end),
+            None => Asks::Key(Access::Read, &self.start),
+        }
+    }
+}
+
+impl Frontend {
+    /// No watches yet.
+    pub fn watches(&self) -> Watches {
+        Watches {
+            router: self.clone(),
+            watches: self.shared.router.watches(),
+            seen: HashMap::new(),
+        }
+    }
+
+    pub(super) fn accounts_version(&self) -> u64 {
+        let known = self.shared.roster.now();
+        known.as_ref().map_or(0, |known| known.accounts().version())
+    }
+}
+
+impl Watches {
+    /// Opens a watch under an id. The watch requires read permission on its range.
+    pub async fn open(
+        &mut self,
+        watch: u64,
+        spec: &WatchSpec,
+        deadline: Instant,
+    ) -> Result<Revision, Error> {
+        if !self.router.is_system() {
+            let seen = Seen {
+                start: spec.start.clone(),
+                end: spec.end.clone(),
+                version: self.router.accounts_version(),
+                _ticket: self.router.watch_one_more()?,
+            };
+            self.router.enter(seen.asks(), deadline).await?;
+            self.seen.insert(watch, seen);
+        }
+        self.watches.open(watch, spec, deadline).await
+    }
+
+    /// Closes a watch, and returns whether it was open.
+    pub fn close(&mut self, watch: u64) -> bool {
+        self.seen.remove(&watch);
+        self.watches.close(watch)
+    }
+
+    /// Requests a progress update once a watch has reached a revision.
+    pub fn reach(&mut self, watch: u64, revision: Revision) {
+        self.watches.reach(watch, revision);
+    }
+
+    /// The next that any of them tells. Nothing is told any more as soon as this node knows that the right is gone. Can be
+    /// cancelled without loss.
+    pub async fn next(&mut self) -> WatchMessage {
+        let mut message = self.watches.next().await;
+        if let WatchUpdate::Events { .. } = &message.update
+            && let Some(seen) = self.seen.get_mut(&message.watch)
+        {
+            let version = self.router.accounts_version();
+            if seen.version != version {
+                if let Some(Err(denial)) = self.router.judge(&seen.asks()) {
+                    message.update = WatchUpdate::Ended(End::Denied(denial));
+                    self.close(message.watch);
+                    return message;
+                }
+                seen.version = version;
+            }
+        }
+        message
+    }
+
+    /// Like [`next`](Self::next), but returns `None` instead of waiting.
+    pub fn try_next(&mut self) -> Option<WatchMessage> {
+        futures::FutureExt::now_or_never(self.next())
+    }
+}

@@ -1,0 +1,190 @@
+//! The web console: files that are compiled in. They use the public API and nothing else, so there is no code for them
+//! here but what serves them.
+//!
+//! | route | |
+//! |---|---|
+//! | `GET /console` | the page |
+//! | `GET /console/{file}` | what it is made of |
+//! | `GET /` | leads there, for whoever wants HTML |
+
+mod assets;
+
+use bytes::Bytes;
+use caucus_http::reply::{self, Answer};
+use caucus_http::{Code, Problem};
+use http::header::{
+    ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, ETAG, IF_NONE_MATCH, LOCATION, REFERRER_POLICY,
+    VARY, X_CONTENT_TYPE_OPTIONS,
+};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use xxhash_rust::xxh3::xxh3_64;
+
+use self::assets::{ASSETS, Asset};
+
+const PATH: &str = "/console";
+/// Scripts and styles come from here, and texts can't become either: a key or a value can do nothing.
+const POLICY: &str = "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+                      object-src 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
+
+/// Whether a request is for the console.
+pub fn is_asked_for(parts: &Parts) -> bool {
+    match parts.uri.path() {
+        "/" => wants_html(&parts.headers),
+        path => name(path).is_some(),
+    }
+}
+
+/// Programs that ask for anything (`*/*`) don't mean a page.
+fn wants_html(headers: &HeaderMap) -> bool {
+    let accepted = headers.get_all(ACCEPT).iter();
+    let mut accepted = accepted.filter_map(|accepted| accepted.to_str().ok());
+    accepted.any(|accepted| accepted.to_ascii_lowercase().contains("text/html"))
+}
+
+/// The file that a path names; the page itself has no name.
+fn name(path: &str) -> Option<&str> {
+    let rest = path.strip_prefix(PATH)?;
+    match rest {
+        "" => Some(""),
+        rest => rest.strip_prefix('/'),
+    }
+}
+
+/// Answers with a file, or the way to the first one.
+pub fn answer(parts: &Parts) -> Result<Answer, Problem> {
+    if parts.method != Method::GET && parts.method != Method::HEAD {
+        return Err(Problem::method_not_allowed("GET, HEAD"));
+    }
+    let Some(name) = name(parts.uri.path()) else {
+        let mut answer = reply::empty(StatusCode::SEE_OTHER);
+        let headers = answer.headers_mut();
+        headers.insert(LOCATION, HeaderValue::from_static(PATH));
+        headers.insert(VARY, HeaderValue::from_static("accept"));
+        return Ok(answer);
+    };
+    let found = ASSETS.iter().find(|asset| asset.name == name);
+    let asset =
+        found.ok_or_else(|| Problem::new(Code::NotFound, "the console has no such file"))?;
+    Ok(file(asset, &parts.headers))
+}
+
+fn file(asset: &Asset, asked: &HeaderMap) -> Answer {
+    let tag = format!("\"{:016x}\"", xxh3_64(asset.bytes));
+    let mut answer = match has(asked, &tag) {
+        true => reply::empty(StatusCode::NOT_MODIFIED),
+        false => {
+            let content_type = HeaderValue::from_static(asset.content_type);
+            reply::typed(
+                StatusCode::OK,
+                content_type,
+                Bytes::from_static(asset.bytes),
+            )
+        }
+    };
+    let headers = answer.headers_mut();
+    for (name, value) in [
+        // Another release has other files under the same names, so they are asked for each time.
+        (CACHE_CONTROL, "no-cache"),
+        (CONTENT_SECURITY_POLICY, POLICY),
+        (REFERRER_POLICY, "no-referrer"),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ] {
+        headers.insert(name, HeaderValue::from_static(value));
+    }
+    // Digits and quotes always make a header value.
+    if let Ok(tag) = HeaderValue::try_from(tag) {
+        headers.insert(ETAG, tag);
+    }
+    answer
+}
+
+/// Whether a client has the file already.
+fn has(asked: &HeaderMap, tag: &str) -> bool {
+    let known = asked.get_all(IF_NONE_MATCH).iter();
+    let mut known = known.filter_map(|known| known.to_str().ok());
+    known.any(|known| {
+        let mut tags = known.split(',').map(str::trim);
+        tags.any(|known| known == "*" || known.trim_start_matches("W/") == tag)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use http::Request;
+
+    use super::*;
+
+    /// All that browsers load before the first page is drawn, and after it.
+    const BYTES_MAX: usize = 300 << 10;
+
+    fn parts(method: Method, path: &str, headers: &[(&str, &str)]) -> Parts {
+        let mut request = Request::builder().method(method).uri(path);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        request.body(()).expect("a request").into_parts().0
+    }
+
+    #[test]
+    fn browsers_are_led_to_the_console_and_nobody_else() {
+        for (path, accept, expected) in [
+            ("/", "text/html,application/xhtml+xml,*/*;q=0.8", true),
+            ("/", "*/*", false),
+            ("/", "application/json", false),
+            ("/console", "*/*", true),
+            ("/console/", "*/*", true),
+            ("/console/main.js", "*/*", true),
+            ("/consoles", "text/html", false),
+            ("/v1/kv", "text/html", false),
+        ] {
+            let parts = parts(Method::GET, path, &[("accept", accept)]);
+            assert_eq!(is_asked_for(&parts), expected, "{path} {accept}");
+        }
+        let answer = answer(&parts(Method::GET, "/", &[])).expect("a way");
+        assert_eq!(answer.status(), StatusCode::SEE_OTHER);
+        assert_eq!(answer.headers()[LOCATION], PATH);
+    }
+
+    #[test]
+    fn files_are_served_once() {
+        for asset in ASSETS {
+            let path = format!("{PATH}/{}", asset.name);
+            let first = answer(&parts(Method::GET, &path, &[])).expect("it is there");
+            assert_eq!(first.status(), StatusCode::OK, "{path}");
+            assert_eq!(first.headers()[X_CONTENT_TYPE_OPTIONS], "nosniff");
+            assert_eq!(first.headers()[CONTENT_SECURITY_POLICY], POLICY);
+            let tag = first.headers()[ETAG].to_str().expect("text");
+            let asked = [("if-none-match", tag)];
+            let again = answer(&parts(Method::GET, &path, &asked)).expect("it is there");
+            assert_eq!(again.status(), StatusCode::NOT_MODIFIED, "{path}");
+        }
+    }
+
+    #[test]
+    fn other_files_and_methods_are_refused() {
+        for path in [
+            "/console/none.js",
+            "/console/../lib.rs",
+            "/console/assets/main.js",
+        ] {
+            let refused = answer(&parts(Method::GET, path, &[])).map_err(|problem| problem.code());
+            assert_eq!(refused.err(), Some(Code::NotFound), "{path}");
+        }
+        let refused = answer(&parts(Method::POST, PATH, &[])).map_err(|problem| problem.code());
+        assert_eq!(refused.err(), Some(Code::MethodNotAllowed));
+    }
+
+    #[test]
+    fn nothing_is_forgotten() {
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/src/assets");
+        let files = std::fs::read_dir(folder).expect("the assets").count();
+        assert_eq!(files, ASSETS.len());
+    }
+
+    #[test]
+    fn the_console_is_small() {
+        let bytes: usize = ASSETS.iter().map(|asset| asset.bytes.len()).sum();
+        assert!(bytes <= BYTES_MAX, "{bytes} bytes");
+    }
+}

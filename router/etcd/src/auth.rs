@@ -1,0 +1,232 @@
+//! The Auth service.
+
+use std::sync::Arc;
+
+use caucus_access::{About, Unchanged};
+use caucus_accounts::{
+    Access, Change, Forbidden, NewUser, Permission, ROOT, Refusal as Unfit, RoleOf,
+};
+use caucus_client::Known;
+use caucus_etcd::etcdserverpb::auth_server::Auth;
+use caucus_etcd::{Refusal, etcdserverpb as pb};
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+use tonic::{Request, Response, Status};
+
+use super::reply::refused;
+use super::{Answer, Etcd};
+
+impl Etcd {
+    fn auth_header(&self) -> Option<pb::ResponseHeader> {
+        Some(self.header(self.router.highest()))
+    }
+
+    async fn change(
+        &self,
+        change: Change,
+        deadline: Instant,
+    ) -> Result<Option<pb::ResponseHeader>, Status> {
+        let changed = self.router.change_accounts(change, deadline).await;
+        changed.map_err(unchanged)?;
+        Ok(self.auth_header())
+    }
+
+    /// Users and roles, for those who may see them.
+    async fn known(&self, about: About<'_>, deadline: Instant) -> Result<Arc<Known>, Status> {
+        self.router.accounts(about, deadline).await.map_err(refused)
+    }
+
+    /// Hashes the password of a request. `supplied_hash` is its `hashedPassword`, which etcd uses if `password` is empty.
+    async fn hashed(&self, password: &str, supplied_hash: &str) -> Result<String, Status> {
+        if password.is_empty() && !supplied_hash.is_empty() {
+            return Err(Status::invalid_argument(
+                "caucus: hashedPassword is not supported; send the password itself",
+            ));
+        }
+        self.router.hash(password.to_owned()).await.map_err(refused)
+    }
+}
+
+/// In etcd's words.
+fn unchanged(why: Unchanged) -> Status {
+    let refusal = match why {
+        Unchanged::Refused(refusal) => refusal,
+        Unchanged::Failed(error) => return refused(error),
+        Unchanged::Other(_, detail) => {
+            return Status::failed_precondition(format!("caucus: {detail}"));
+        }
+    };
+    match refusal {
+        Unfit::UserExists => Refusal::UserExists.into(),
+        Unfit::NoUser => Refusal::UserNotFound.into(),
+        Unfit::RoleExists => Refusal::RoleExists.into(),
+        Unfit::NoRole => Refusal::RoleNotFound.into(),
+        Unfit::NotGranted => Refusal::RoleNotGranted.into(),
+        Unfit::NotPermitted => Refusal::PermissionNotGranted.into(),
+        Unfit::NoRootUser => Refusal::RootUserNotExist.into(),
+        Unfit::NoRootRole => Refusal::RootRoleNotExist.into(),
+        Unfit::RootStays | Unfit::EmptyRange => Refusal::InvalidAuthManagement.into(),
+        Unfit::BadName | Unfit::TooMany => Status::invalid_argument(format!("caucus: {refusal}")),
+    }
+}
+
+/// Each call: its message, its answer, and what is done, given the deadline.
+macro_rules! answers {
+    ($($method:ident($request:ident) -> $response:ident: $answer:expr;)+) => {
+        #[tonic::async_trait]
+        impl Auth for Etcd {
+            $(async fn $method(
+                &self,
+                request: Request<pb::$request>,
+            ) -> Answer<pb::$response> {
+                type Answering<'a> = BoxFuture<'a, Result<pb::$response, Status>>;
+                let answer: for<'a> fn(&'a Etcd, pb::$request, Instant) -> Answering<'a> = $answer;
+                let deadline = self.deadline(request.metadata());
+                answer(self, request.into_inner(), deadline).await.map(Response::new)
+            })+
+        }
+    };
+}
+
+answers! {
+    auth_enable(AuthEnableRequest) -> AuthEnableResponse: |etcd, _, deadline| Box::pin(async move {
+        etcd.router.guard(deadline).await.map_err(unchanged)?;
+        Ok(pb::AuthEnableResponse { header: etcd.auth_header() })
+    });
+    auth_disable(AuthDisableRequest) -> AuthDisableResponse: |etcd, _, deadline| Box::pin(async move {
+        let header = etcd.change(Change::TurnOff(()), deadline).await?;
+        Ok(pb::AuthDisableResponse { header })
+    });
+    auth_status(AuthStatusRequest) -> AuthStatusResponse: |etcd, _, deadline| Box::pin(async move {
+        let known = etcd.router.newest_accounts(deadline).await.map_err(refused)?;
+        let accounts = known.accounts();
+        // etcd's begins at 1.
+        let (header, auth_revision) = (etcd.auth_header(), accounts.version() + 1);
+        Ok(pb::AuthStatusResponse { header, enabled: accounts.is_on(), auth_revision })
+    });
+    authenticate(AuthenticateRequest) -> AuthenticateResponse: |etcd, asked, deadline| Box::pin(async move {
+        let token = etcd.router.sign_in(&asked.name, &asked.password, deadline).await;
+        let (token, _) = token.map_err(refused)?.ok_or(Refusal::AuthNotEnabled)?;
+        Ok(pb::AuthenticateResponse { header: etcd.auth_header(), token })
+    });
+    user_add(AuthUserAddRequest) -> AuthUserAddResponse: |etcd, asked, deadline| Box::pin(async move {
+        let name = named(asked.name, Refusal::UserEmpty)?;
+        let has_none = asked.options.is_some_and(|options| options.no_password);
+        let password = match has_none {
+            true => String::new(),
+            false => etcd.hashed(&asked.password, &asked.hashed_password).await?,
+        };
+        let header = etcd.change(Change::AddUser(NewUser { name, password }), deadline).await?;
+        Ok(pb::AuthUserAddResponse { header })
+    });
+    user_get(AuthUserGetRequest) -> AuthUserGetResponse: |etcd, asked, deadline| Box::pin(async move {
+        let known = etcd.known(About::User(&asked.name), deadline).await?;
+        let user = known.accounts().user(&asked.name).ok_or(Refusal::UserNotFound)?;
+        Ok(pb::AuthUserGetResponse { header: etcd.auth_header(), roles: user.roles.clone() })
+    });
+    user_list(AuthUserListRequest) -> AuthUserListResponse: |etcd, _, deadline| Box::pin(async move {
+        let known = etcd.known(About::All, deadline).await?;
+        let users = known.accounts().users().into_iter().map(str::to_owned).collect();
+        Ok(pb::AuthUserListResponse { header: etcd.auth_header(), users })
+    });
+    user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse: |etcd, asked, deadline| Box::pin(async move {
+        let header = etcd.change(Change::DeleteUser(asked.name), deadline).await?;
+        Ok(pb::AuthUserDeleteResponse { header })
+    });
+    user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse:
+        |etcd, asked, deadline| Box::pin(async move {
+            let password = etcd.hashed(&asked.password, &asked.hashed_password).await?;
+            let change = Change::SetPassword(NewUser { name: asked.name, password });
+            let header = etcd.change(change, deadline).await?;
+            Ok(pb::AuthUserChangePasswordResponse { header })
+        });
+    user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse: |etcd, asked, deadline| Box::pin(async move {
+        let granted = RoleOf { user: asked.user, role: asked.role };
+        let header = etcd.change(Change::GrantRole(granted), deadline).await?;
+        Ok(pb::AuthUserGrantRoleResponse { header })
+    });
+    user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse: |etcd, asked, deadline| Box::pin(async move {
+        let revoked = RoleOf { user: asked.name, role: asked.role };
+        let header = etcd.change(Change::RevokeRole(revoked), deadline).await?;
+        Ok(pb::AuthUserRevokeRoleResponse { header })
+    });
+    role_add(AuthRoleAddRequest) -> AuthRoleAddResponse: |etcd, asked, deadline| Box::pin(async move {
+        let name = named(asked.name, Refusal::RoleEmpty)?;
+        let header = etcd.change(Change::AddRole(name), deadline).await?;
+        Ok(pb::AuthRoleAddResponse { header })
+    });
+    role_get(AuthRoleGetRequest) -> AuthRoleGetResponse: |etcd, asked, deadline| Box::pin(async move {
+        let known = etcd.known(About::Role(&asked.role), deadline).await?;
+        let role = known.accounts().role(&asked.role).ok_or(Refusal::RoleNotFound)?;
+        let perm = match &*asked.role {
+            ROOT => vec![everything()],
+            _ => role.permissions.iter().map(told).collect(),
+        };
+        Ok(pb::AuthRoleGetResponse { header: etcd.auth_header(), perm })
+    });
+    role_list(AuthRoleListRequest) -> AuthRoleListResponse: |etcd, _, deadline| Box::pin(async move {
+        let known = etcd.known(About::All, deadline).await?;
+        let roles = known.accounts().roles().into_iter().map(str::to_owned).collect();
+        Ok(pb::AuthRoleListResponse { header: etcd.auth_header(), roles })
+    });
+    role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse: |etcd, asked, deadline| Box::pin(async move {
+        let header = etcd.change(Change::DeleteRole(asked.role), deadline).await?;
+        Ok(pb::AuthRoleDeleteResponse { header })
+    });
+    role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse:
+        |etcd, asked, deadline| Box::pin(async move {
+            let permission = asked.perm.ok_or(Refusal::PermissionNotGiven)?;
+            let access = permission.perm_type();
+            let permitted = Permission {
+                role: asked.name,
+                key: permission.key,
+                range_end: permission.range_end,
+                access: access_of(access) as i32,
+            };
+            let header = etcd.change(Change::Permit(permitted), deadline).await?;
+            Ok(pb::AuthRoleGrantPermissionResponse { header })
+        });
+    role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse:
+        |etcd, asked, deadline| Box::pin(async move {
+            let forbidden = Forbidden { role: asked.role, key: asked.key, range_end: asked.range_end };
+            let header = etcd.change(Change::Forbid(forbidden), deadline).await?;
+            Ok(pb::AuthRoleRevokePermissionResponse { header })
+        });
+}
+
+fn named(name: String, empty: Refusal) -> Result<String, Status> {
+    match name.is_empty() {
+        true => Err(empty.into()),
+        false => Ok(name),
+    }
+}
+
+fn access_of(access: pb::permission::Type) -> Access {
+    match access {
+        pb::permission::Type::Read => Access::Read,
+        pb::permission::Type::Write => Access::Write,
+        pb::permission::Type::Readwrite => Access::ReadWrite,
+    }
+}
+
+fn told(permission: &Permission) -> pb::Permission {
+    let access = match permission.access() {
+        Access::Read => pb::permission::Type::Read,
+        Access::Write => pb::permission::Type::Write,
+        Access::ReadWrite => pb::permission::Type::Readwrite,
+    };
+    pb::Permission {
+        perm_type: access.into(),
+        key: permission.key.clone(),
+        range_end: permission.range_end.clone(),
+    }
+}
+
+/// As etcd says it of `root`.
+fn everything() -> pb::Permission {
+    pb::Permission {
+        perm_type: pb::permission::Type::Readwrite.into(),
+        key: bytes::Bytes::new(),
+        range_end: bytes::Bytes::from_static(&[0]),
+    }
+}

@@ -1,0 +1,248 @@
+//! The Cluster service: who the members are. A node joins by itself, so nobody adds one here; who removes one waits until
+//! others have what it had.
+
+use std::time::Duration;
+
+use caucus_access::Asks;
+use caucus_accounts::Duty;
+use caucus_api::placement::leaving_node::Change;
+use caucus_api::placement::operate::Operation;
+use caucus_api::placement::{LeavingNode, Operated};
+use caucus_etcd::Refusal;
+use caucus_etcd::etcdserverpb::cluster_server::Cluster;
+use caucus_etcd::etcdserverpb::{
+    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
+    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
+    MemberUpdateRequest, MemberUpdateResponse,
+};
+use caucus_router::PlacementError;
+use http::Uri;
+use tokio::time::{Instant, sleep};
+use tonic::{Request, Response, Status};
+
+use super::reply::refused;
+use super::{Answer, Etcd, unimplemented};
+use crate::metrics::EtcdCall;
+
+/// Between two looks at a node that loses its replicas.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+#[tonic::async_trait]
+impl Cluster for Etcd {
+    async fn member_list(&self, request: Request<MemberListRequest>) -> Answer<MemberListResponse> {
+        let deadline = self.deadline(request.metadata());
+        let work = async {
+            // As in etcd, who doesn't need the latest is answered from what the node knows, leader or not.
+            let revision = match request.get_ref().linearizable {
+                true => self.router.granted(deadline).await.map_err(refused)?,
+                false => self.router.highest(),
+            };
+            Ok(MemberListResponse {
+                header: Some(self.header(revision)),
+                members: self.members(),
+            })
+        };
+        self.metrics.measured(EtcdCall::MemberList, work).await
+    }
+
+    async fn member_add(&self, request: Request<MemberAddRequest>) -> Answer<MemberAddResponse> {
+        self.need(Asks::Duty(Duty::Rebalance)).await?;
+        let urls = &request.get_ref().peer_ur_ls;
+        if urls.is_empty() || !urls.iter().all(|url| is_peer_url(url)) {
+            return Err(Refusal::MemberBadUrls.into());
+        }
+        self.check_new_urls(urls, None)?;
+        Err(unimplemented(
+            "adding a member (`caucus join` starts a node, which adds itself)",
+        ))
+    }
+
+    async fn member_remove(
+        &self,
+        request: Request<MemberRemoveRequest>,
+    ) -> Answer<MemberRemoveResponse> {
+        self.need(Asks::Duty(Duty::Rebalance)).await?;
+        let deadline = self.deadline(request.metadata());
+        let id = request.get_ref().id;
+        let node = self.member(id)?.id as u32;
+        self.remove(node, deadline).await?;
+        // This node may not have heard of it yet.
+        let members = self.members().into_iter().filter(|member| member.id != id);
+        Ok(Response::new(MemberRemoveResponse {
+            header: Some(self.header(self.router.highest())),
+            members: members.collect(),
+        }))
+    }
+
+    async fn member_update(
+        &self,
+        request: Request<MemberUpdateRequest>,
+    ) -> Answer<MemberUpdateResponse> {
+        self.need(Asks::Duty(Duty::Rebalance)).await?;
+        let request = request.get_ref();
+        let member = self.member(request.id)?;
+        self.check_new_urls(&request.peer_ur_ls, Some(request.id))?;
+        if member.peer_ur_ls != request.peer_ur_ls {
+            return Err(unimplemented(
+                "giving a member other addresses (it has those of its configuration)",
+            ));
+        }
+        Ok(Response::new(MemberUpdateResponse {
+            header: Some(self.header(self.router.highest())),
+            members: self.members(),
+        }))
+    }
+
+    /// Every member that is told of has a vote.
+    async fn member_promote(
+        &self,
+        request: Request<MemberPromoteRequest>,
+    ) -> Answer<MemberPromoteResponse> {
+        self.need(Asks::Duty(Duty::Rebalance)).await?;
+        self.member(request.get_ref().id)?;
+        Err(Refusal::MemberNotLearner.into())
+    }
+}
+
+impl Etcd {
+    /// The nodes, as the newest map has them.
+    pub(super) fn members(&self) -> Vec<Member> {
+        let map = self.router.map();
+        let nodes = map.as_ref().map_or(&[][..], |map| map.nodes());
+        let url = |is_tls, address: &str| match is_tls {
+            true => format!("https://{address}"),
+            false => format!("http://{address}"),
+        };
+        let (clients, peers) = self.options.speak_tls;
+        let members = nodes.iter().map(|node| Member {
+            id: u64::from(node.id.0),
+            name: format!("node-{}", node.id.0),
+            peer_ur_ls: vec![url(peers, &node.peer_address)],
+            client_ur_ls: match node.roles.router {
+                true => vec![url(clients, &node.client_address)],
+                false => Vec::new(),
+            },
+            is_learner: false,
+        });
+        members.collect()
+    }
+
+    /// Removes a node. etcd's members have nothing that would have to go elsewhere first; who has no time for that is told
+    /// to ask again.
+    async fn remove(&self, node: u32, deadline: Instant) -> Result<(), Status> {
+        let mut is_draining = false;
+        loop {
+            let removed = self.change_node(node, Change::Remove, deadline).await?;
+            match &*removed.refusal {
+                "" => return Ok(()),
+                "node_in_use" => {}
+                _ => return Err(refused_change(&removed)),
+            }
+            if !is_draining {
+                let drained = self.change_node(node, Change::Drain, deadline).await?;
+                if !drained.refusal.is_empty() {
+                    return Err(refused_change(&drained));
+                }
+                is_draining = true;
+            }
+            if Instant::now() + LOOK_EVERY >= deadline {
+                return Err(Status::unavailable(
+                    "caucus: the member is leaving, and has replicas yet: ask again later",
+                ));
+            }
+            sleep(LOOK_EVERY).await;
+        }
+    }
+
+    async fn change_node(
+        &self,
+        node: u32,
+        change: Change,
+        deadline: Instant,
+    ) -> Result<Operated, Status> {
+        let change = LeavingNode {
+            node,
+            change: change.into(),
+            ..LeavingNode::default()
+        };
+        self.operate(Operation::Node(change), deadline).await
+    }
+
+    /// Has the placement group do something that it may refuse.
+    pub(super) async fn operate(
+        &self,
+        operation: Operation,
+        deadline: Instant,
+    ) -> Result<Operated, Status> {
+        let asks = Asks::Duty(Duty::Rebalance);
+        self.router.allow(asks, deadline).await.map_err(refused)?;
+        let operated = self.router.operate(operation, deadline).await;
+        operated.map_err(|error| match error {
+            // An older release leads it.
+            PlacementError::Invalid(_) => Refusal::NotCapable.into(),
+            _ => Refusal::Timeout.into(),
+        })
+    }
+
+    fn member(&self, id: u64) -> Result<Member, Status> {
+        let mut members = self.members().into_iter();
+        let member = members.find(|member| member.id == id);
+        member.ok_or_else(|| Refusal::MemberNotFound.into())
+    }
+
+    /// No two members have an address in common.
+    fn check_new_urls(&self, urls: &[String], of: Option<u64>) -> Result<(), Status> {
+        let members = self.members().into_iter();
+        let others = members.filter(|member| Some(member.id) != of);
+        match others
+            .flat_map(|member| member.peer_ur_ls)
+            .any(|url| urls.contains(&url))
+        {
+            true => Err(Refusal::PeerUrlExists.into()),
+            false => Ok(()),
+        }
+    }
+}
+
+/// The refusal of a change in etcd's words, as far as it has some.
+fn refused_change(operated: &Operated) -> Status {
+    match &*operated.refusal {
+        "too_few_nodes" => Refusal::MemberNotEnoughStarted.into(),
+        "mixed_versions" => Refusal::NotCapable.into(),
+        "node_not_found" => Refusal::MemberNotFound.into(),
+        _ => Status::failed_precondition(format!("caucus: {}", operated.detail)),
+    }
+}
+
+/// As etcd takes them: `http://host:port` or `https://host:port`.
+fn is_peer_url(url: &str) -> bool {
+    let Ok(url) = url.parse::<Uri>() else {
+        return false;
+    };
+    let is_http = url
+        .scheme_str()
+        .is_some_and(|s| s == "http" || s == "https");
+    is_http && url.port_u16().is_some() && url.path() == "/" && url.query().is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peer_urls() {
+        for right in ["http://10.0.0.1:2380", "https://a.b:2380", "http://[::1]:1"] {
+            assert!(is_peer_url(right), "{right}");
+        }
+        for wrong in [
+            "",
+            "a:1",
+            "http://a",
+            "http://a:1/x",
+            "ftp://a:1",
+            "http://a:1?x",
+        ] {
+            assert!(!is_peer_url(wrong), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! The Lock service: `etcdctl lock`, and clients without a recipe of their own.
+
+use std::pin::pin;
+
+use bytes::Bytes;
+use caucus_api::WriteAction;
+use caucus_api::shard::{Delete, Put};
+use caucus_etcd::check::SESSION_TTL_S;
+use caucus_etcd::v3lockpb::lock_server::Lock;
+use caucus_etcd::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use caucus_etcd::{Refusal, check};
+use caucus_recipes::queue::{Attempt, Ended, Entry, Queue, Share};
+use caucus_ring::Revision;
+use tokio::time::Instant;
+use tonic::metadata::MetadataMap;
+use tonic::{Request, Status};
+
+use super::lease::not_leased;
+use super::reply::refused;
+use super::{Answer, Etcd, asked_timeout};
+use crate::metrics::EtcdCall;
+
+#[tonic::async_trait]
+impl Lock for Etcd {
+    async fn lock(&self, request: Request<LockRequest>) -> Answer<LockResponse> {
+        let deadlines = self.deadlines(request.metadata());
+        let work = pin!(self.take_lock(request.into_inner(), deadlines));
+        self.metrics.measured(EtcdCall::Lock, work).await
+    }
+
+    async fn unlock(&self, request: Request<UnlockRequest>) -> Answer<UnlockResponse> {
+        let deadline = self.deadline(request.metadata());
+        let work = pin!(self.give_lock(request.into_inner(), deadline));
+        self.metrics.measured(EtcdCall::Unlock, work).await
+    }
+}
+
+impl Etcd {
+    async fn take_lock(
+        &self,
+        request: LockRequest,
+        (deadline, until): (Instant, Option<Instant>),
+    ) -> Result<LockResponse, Status> {
+        let put = Put::default();
+        let queue = queue(&request.name, |_| Share::Alone);
+        let entered = self.enter(&queue, request.lease, put, deadline).await?;
+        let (mut attempt, seen) = entered;
+        let revision = attempt.wait(&queue, seen, until).await.map_err(ended)?;
+        Ok(LockResponse {
+            header: Some(self.header(revision)),
+            key: attempt.keep(revision).key,
+        })
+    }
+
+    async fn give_lock(
+        &self,
+        request: UnlockRequest,
+        deadline: Instant,
+    ) -> Result<UnlockResponse, Status> {
+        check::unlock(&request).map_err(Refusal::relayed)?;
+        let delete = WriteAction::Delete(Delete {});
+        let outcome = self.write(request.key, delete, deadline).await?;
+        Ok(UnlockResponse {
+            header: Some(self.header(Revision(outcome.revision))),
+        })
+    }
+
+    /// Puts a key of a lease into a queue; lease 0 is a new one.
+    pub(super) async fn enter(
+        &self,
+        queue: &Queue,
+        lease: i64,
+        mut put: Put,
+        deadline: Instant,
+    ) -> Result<(Attempt, caucus_recipes::queue::Seen), Status> {
+        self.learn_term(deadline).await?;
+        put.lease = match lease {
+            0 => {
+                let granted = self
+                    .router
+                    .grant(None, SESSION_TTL_S as u64, None, deadline);
+                granted.await.map_err(not_leased)?.id
+            }
+            lease => lease as u64,
+        };
+        let mut key = queue.prefix.to_vec();
+        key.extend_from_slice(hex(put.lease as i64).as_bytes());
+        let entry = Entry {
+            key: key.into(),
+            put,
+            grant_s: None,
+        };
+        let entered = Attempt::enter(&self.router, queue, entry, false, None, deadline);
+        entered.await.map_err(ended)
+    }
+
+    /// Of a step, and of a wait, which is as long as the client's.
+    pub(super) fn deadlines(&self, metadata: &MetadataMap) -> (Instant, Option<Instant>) {
+        let step = Instant::now() + self.router.options().timeout;
+        // One that no clock reaches is none.
+        let until = asked_timeout(metadata).and_then(|limit| Instant::now().checked_add(limit));
+        (step, until)
+    }
+}
+
+/// The queue of a name: all keys below it.
+pub(super) fn queue(name: &[u8], share: fn(&caucus_api::shard::Record) -> Share) -> Queue {
+    Queue {
+        prefix: Bytes::from([name, b"/"].concat()),
+        share,
+    }
+}
+
+/// As Go writes a signed number.
+fn hex(lease: i64) -> String {
+    match lease < 0 {
+        true => format!("-{:x}", lease.unsigned_abs()),
+        false => format!("{lease:x}"),
+    }
+}
+
+/// The answer when there was no turn. Like etcd's, these services pass on the texts of others without
+/// their codes.
+pub(super) fn ended(ended: Ended) -> Status {
+    match ended {
+        Ended::Store(error) => refused(error),
+        Ended::LeaseNotFound => Refusal::LeaseNotFound.relayed(),
+        Ended::Lost => Refusal::SessionExpired.relayed(),
+        Ended::Late { .. } => Status::deadline_exceeded("context deadline exceeded"),
+    }
+}

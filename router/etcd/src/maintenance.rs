@@ -1,0 +1,266 @@
+//! The Maintenance service.
+
+use std::pin::Pin;
+
+use caucus_access::Asks;
+use caucus_accounts::Duty;
+use caucus_api::placement::TransferPlacement;
+use caucus_api::placement::operate::Operation;
+use caucus_api::shard::Span;
+use caucus_etcd::Refusal;
+use caucus_etcd::etcdserverpb::alarm_request::AlarmAction;
+use caucus_etcd::etcdserverpb::downgrade_request::DowngradeAction;
+use caucus_etcd::etcdserverpb::maintenance_server::Maintenance;
+use caucus_etcd::etcdserverpb::{
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
+    DowngradeInfo, DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest,
+    HashResponse, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse,
+    StatusRequest, StatusResponse,
+};
+use caucus_ring::Revision;
+use caucus_router::Listing;
+use futures::Stream;
+use tokio::time::Instant;
+use tonic::{Request, Response, Status};
+
+use super::moment::Moment;
+use super::reply::refused;
+use super::{Answer, Etcd, unimplemented};
+use crate::metrics::EtcdCall;
+
+/// The release whose API this is. Clients decide by it what they may ask for.
+pub(super) const VERSION: &str = "3.6.14";
+/// The release that all members have at least, and whose data they store.
+pub(super) const CLUSTER_VERSION: &str = "3.6.0";
+/// The version in the answer to a downgrade.
+const SHORT_VERSION: &str = "3.6";
+
+#[tonic::async_trait]
+impl Maintenance for Etcd {
+    async fn alarm(&self, request: Request<AlarmRequest>) -> Answer<AlarmResponse> {
+        self.need(Asks::SignedIn).await?;
+        let work = self.alarms(request.into_inner());
+        self.metrics.measured(EtcdCall::Alarm, work).await
+    }
+
+    async fn status(&self, _: Request<StatusRequest>) -> Answer<StatusResponse> {
+        self.need(Asks::SignedIn).await?;
+        let work = self.node_status();
+        self.metrics.measured(EtcdCall::Status, work).await
+    }
+
+    async fn defragment(&self, _: Request<DefragmentRequest>) -> Answer<DefragmentResponse> {
+        self.need(Asks::Duty(Duty::Rebalance)).await?;
+        let work = async {
+            let done = self.node.defragment().await;
+            done.map_err(|why| Status::internal(format!("caucus: {why}")))?;
+            let (current, _) = self.seen().await;
+            Ok(DefragmentResponse {
+                header: Some(self.header(current)),
+            })
+        };
+        self.metrics.measured(EtcdCall::Defragment, work).await
+    }
+
+    async fn hash(&self, request: Request<HashRequest>) -> Answer<HashResponse> {
+        let deadline = self.deadline(request.metadata());
+        let work = async {
+            let (moment, hash, _) = self.hash_at(0, deadline).await?;
+            Ok(HashResponse {
+                header: Some(self.header(moment.current)),
+                hash,
+            })
+        };
+        self.metrics.measured(EtcdCall::Hash, work).await
+    }
+
+    async fn hash_kv(&self, request: Request<HashKvRequest>) -> Answer<HashKvResponse> {
+        let deadline = self.deadline(request.metadata());
+        let asked = request.get_ref().revision;
+        let work = async {
+            let (moment, hash, compacted) = self.hash_at(asked, deadline).await?;
+            Ok(HashKvResponse {
+                header: Some(self.header(moment.current)),
+                hash,
+                compact_revision: compacted.0 as i64,
+                hash_revision: moment.revision().0 as i64,
+            })
+        };
+        self.metrics.measured(EtcdCall::HashKv, work).await
+    }
+
+    type SnapshotStream = Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;
+
+    async fn snapshot(&self, _: Request<SnapshotRequest>) -> Answer<Self::SnapshotStream> {
+        self.need(Asks::Duty(Duty::Admin)).await?;
+        let deadline = Instant::now() + self.router.options().timeout;
+        Ok(Response::new(self.whole_store(deadline).await?))
+    }
+
+    async fn move_leader(&self, request: Request<MoveLeaderRequest>) -> Answer<MoveLeaderResponse> {
+        self.need(Asks::Duty(Duty::Rebalance)).await?;
+        let deadline = self.deadline(request.metadata());
+        let current = self.router.granted(deadline).await.map_err(refused)?;
+        let own = u64::from(self.node.node().0);
+        if self.router.placement_facts().leader != own {
+            return Err(Refusal::NotLeader.into());
+        }
+        let target = request.get_ref().target_id;
+        if !self.members().iter().any(|member| member.id == target) {
+            return Err(Refusal::BadLeaderTransferee.into());
+        }
+        if target != own {
+            let asked = TransferPlacement { to: target as u32 };
+            let moved = self
+                .operate(Operation::TransferLead(asked), deadline)
+                .await?;
+            match &*moved.refusal {
+                "" => {}
+                "bad_target" => return Err(Refusal::BadLeaderTransferee.into()),
+                _ => return Err(Refusal::Timeout.into()),
+            }
+        }
+        Ok(Response::new(MoveLeaderResponse {
+            header: Some(self.header(current)),
+        }))
+    }
+
+    /// There is no older version to go to, so there is never anything to cancel, which is no error in 3.6.
+    async fn downgrade(&self, request: Request<DowngradeRequest>) -> Answer<DowngradeResponse> {
+        self.need(Asks::Duty(Duty::Rebalance)).await?;
+        let request = request.get_ref();
+        match DowngradeAction::try_from(request.action) {
+            Ok(DowngradeAction::Cancel) => Ok(Response::new(DowngradeResponse {
+                header: Some(self.header(self.router.highest())),
+                version: SHORT_VERSION.to_owned(),
+            })),
+            Ok(DowngradeAction::Validate | DowngradeAction::Enable) => {
+                match is_version(&request.version) {
+                    true => Err(Refusal::InvalidDowngradeTargetVersion.into()),
+                    false => Err(Refusal::WrongDowngradeVersionFormat.into()),
+                }
+            }
+            Err(_) => Err(Status::unknown("etcdserver: unknown method")),
+        }
+    }
+}
+
+/// Two numbers or three, which may be followed by more after `-` or `+`.
+fn is_version(text: &str) -> bool {
+    let numbers = text.split(['-', '+']).next().unwrap_or_default();
+    let is_number = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
+    (2..=3).contains(&numbers.split('.').count()) && numbers.split('.').all(is_number)
+}
+
+impl Etcd {
+    /// An alarm stands as long as its cause does: there is nothing to switch off, and nothing to switch on.
+    async fn alarms(&self, request: AlarmRequest) -> Result<AlarmResponse, Status> {
+        let (current, _) = self.seen().await;
+        let own = u64::from(self.node.node().0);
+        let all = [AlarmMember {
+            member_id: own,
+            alarm: AlarmType::Nospace.into(),
+        }];
+        let stands = self.node.database().is_full;
+        let asked = |alarm: &AlarmMember| {
+            let member = request.member_id == 0 || request.member_id == alarm.member_id;
+            let kind = request.alarm() == AlarmType::None || request.alarm == alarm.alarm;
+            member && kind
+        };
+        let alarms = match AlarmAction::try_from(request.action) {
+            Ok(AlarmAction::Get) => all.into_iter().filter(|a| stands && asked(a)).collect(),
+            Ok(AlarmAction::Deactivate) => Vec::new(),
+            Ok(AlarmAction::Activate) => return Err(unimplemented("raising an alarm by hand")),
+            Err(_) => Vec::new(),
+        };
+        Ok(AlarmResponse {
+            header: Some(self.header(current)),
+            alarms,
+        })
+    }
+
+    async fn node_status(&self) -> Result<StatusResponse, Status> {
+        let (current, has_leader) = self.seen().await;
+        let placement = self.router.placement_facts();
+        let mut errors = Vec::new();
+        let leader = match has_leader {
+            true => placement.leader,
+            false => {
+                errors.push(Refusal::NoLeader.to_string());
+                0
+            }
+        };
+        let database = self.node.database();
+        if database.is_full {
+            let own = self.node.node().0;
+            errors.push(format!("memberID:{own} alarm:NOSPACE"));
+        }
+        // Clients divide by it.
+        let db_size = database.bytes.max(1) as i64;
+        Ok(StatusResponse {
+            header: Some(self.header(current)),
+            version: VERSION.to_owned(),
+            db_size,
+            leader,
+            raft_index: placement.index,
+            raft_term: placement.term,
+            raft_applied_index: placement.index,
+            errors,
+            db_size_in_use: database.data_bytes as i64,
+            is_learner: false,
+            storage_version: CLUSTER_VERSION.to_owned(),
+            // There is none but the disk: what is there when that is full is all there can be.
+            db_size_quota: match database.is_full {
+                true => db_size,
+                false => i64::MAX,
+            },
+            downgrade_info: Some(DowngradeInfo::default()),
+        })
+    }
+
+    /// The highest revision that this node has seen, and whether there is a leader. Who can't reach the others still says
+    /// what it is, and soon: who asks for that has little time.
+    async fn seen(&self) -> (Revision, bool) {
+        let has_leader = self.router.had_oracle().await;
+        (self.router.highest(), has_leader)
+    }
+
+    /// The sum over all keys as of a revision: the same from every node, wherever vnodes are. `asked`: as the client names it.
+    async fn hash_at(
+        &self,
+        asked: i64,
+        deadline: Instant,
+    ) -> Result<(Moment, u32, Revision), Status> {
+        let spans = [Span {
+            range: true,
+            ..Span::default()
+        }];
+        let moment = self.moment(&spans, (asked, true), deadline).await?;
+        let all = Listing {
+            revision: Some(moment.revision()),
+            near: moment.near,
+            count_only: true,
+            hash: true,
+            ..Listing::default()
+        };
+        let page = self.router.list(&all, moment.current, deadline).await;
+        let page = page.map_err(refused)?;
+        let hash = (page.hash ^ (page.hash >> 32)) as u32;
+        Ok((moment, hash, page.compacted))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions() {
+        for right in ["3.5", "3.5.0", "3.5.1-rc.0+x"] {
+            assert!(is_version(right), "{right}");
+        }
+        for wrong in ["", "3", "3.", "3.x", "3.5.0.1", "v3.5"] {
+            assert!(!is_version(wrong), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! The point where requests of etcd's clients are told from others.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::response::IntoResponse;
+use caucus_access::Frontend;
+use caucus_etcd::etcdserverpb::auth_server::AuthServer;
+use caucus_etcd::etcdserverpb::cluster_server::ClusterServer;
+use caucus_etcd::etcdserverpb::kv_server::{Kv, KvServer};
+use caucus_etcd::etcdserverpb::lease_server::LeaseServer;
+use caucus_etcd::etcdserverpb::maintenance_server::MaintenanceServer;
+use caucus_etcd::etcdserverpb::watch_server::WatchServer;
+use caucus_etcd::gateway;
+use caucus_etcd::health::health_server::HealthServer;
+use caucus_etcd::v3electionpb::election_server::ElectionServer;
+use caucus_etcd::v3lockpb::lock_server::{Lock, LockServer};
+use futures::future::{BoxFuture, FutureExt, ready};
+use http::header::CONTENT_TYPE;
+use http::request::Parts;
+use http::{HeaderValue, Request, Response, StatusCode, Uri};
+use hyper::body::Incoming;
+use hyper::service::Service as _;
+use hyper_util::service::TowerToHyperService;
+use tokio::time::error::Elapsed;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+use tonic::codegen::Service;
+
+use super::health::Serving;
+use super::leaderless::{self, Leader};
+use super::oracle::Listeners;
+use super::size_limit::{DEFAULT_BYTES_MAX, SizeLimit};
+use super::unary::framed;
+use super::{Etcd, EtcdOptions, NodeFacts, probes, unary};
+
+const BETA: &str = "/v3beta/";
+/// Calls that are answered when others have gone.
+const WAITS: [&str; 3] = [
+    "/v3/lock/lock",
+    "/v3/election/campaign",
+    "/v3/election/observe",
+];
+/// The longest of these.
+const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// All of the API, ready to be called.
+pub struct Mount {
+    etcd: Arc<Etcd>,
+    kv: KvServer<Etcd>,
+    cluster: ClusterServer<Etcd>,
+    maintenance: MaintenanceServer<Etcd>,
+    watch: WatchServer<Etcd>,
+    lease: LeaseServer<Etcd>,
+    lock: LockServer<Etcd>,
+    election: ElectionServer<Etcd>,
+    auth: AuthServer<Etcd>,
+    health: HealthServer<Serving>,
+    gateway: TowerToHyperService<axum::Router>,
+    leader: Leader,
+}
+
+impl Mount {
+    /// Builds the services. `router` is the node's anonymous handle, and `shutdown` ends open streams.
+    pub fn new(
+        router: Frontend,
+        node: Arc<dyn NodeFacts>,
+        options: EtcdOptions,
+        shutdown: CancellationToken,
+    ) -> Mount {
+        let listeners = Listeners::new(router.clone());
+        let leader = Leader(listeners.oracle_gone());
+        let health = HealthServer::new(Serving(shutdown.clone()));
+        let etcd = Arc::new(Etcd {
+            router,
+            node,
+            options,
+            metrics: Arc::default(),
+            alike: Arc::default(),
+            listeners,
+            shutdown,
+        });
+        let own = || etcd.clone();
+        let (kv, watch, lease) = (kv(own()), watch(own()), lease(own()));
+        let cluster = ClusterServer::from_arc(own());
+        let maintenance = MaintenanceServer::from_arc(own());
+        let lock = LockServer::from_arc(own());
+        let election = ElectionServer::from_arc(own());
+        let auth = AuthServer::from_arc(own());
+        let gateway = gateway::router(etcd.clone()).merge(probes::router(etcd.clone()));
+        Mount {
+            etcd,
+            kv,
+            cluster,
+            maintenance,
+            watch,
+            lease,
+            lock,
+            election,
+            auth,
+            health,
+            gateway: TowerToHyperService::new(gateway),
+            leader,
+        }
+    }
+
+    /// The services for a visitor.
+    fn of(&self, router: &Frontend) -> Arc<Etcd> {
+        Arc::new(Etcd {
+            router: router.clone(),
+            ..Etcd::clone(&self.etcd)
+        })
+    }
+
+    /// Answers a gRPC call; of a visitor, if rights are checked.
+    ///
+    /// No `async fn`: each that hands a request on has room for it, and is copied with that.
+    pub fn grpc(
+        &self,
+        request: Request<Incoming>,
+        visitor: Option<&Frontend>,
+    ) -> BoxFuture<'_, Response<Body>> {
+        let visitor = visitor.map(|router| self.of(router));
+        if !leaderless::is_asked_for(request.headers()) {
+            return self.call(request, visitor);
+        }
+        if let Err(status) = self.leader.check() {
+            return Box::pin(ready(status.into_http()));
+        }
+        let path = request.uri().path().to_owned();
+        let called = self.call(request, visitor);
+        Box::pin(called.map(move |answer| self.leader.bound(&path, answer)))
+    }
+
+    fn call(&self, request: Request<Incoming>, visitor: Option<Arc<Etcd>>) -> unary::Called {
+        let path = request.uri().path();
+        if !unary::is_compressed(request.headers())
+            && let Some(call) = short_way(path)
+        {
+            return call(visitor.unwrap_or_else(|| self.etcd.clone()), request);
+        }
+        let bytes_max = match path.starts_with("/etcdserverpb.KV/") {
+            true => gateway::MAX_MESSAGE_BYTES,
+            false => DEFAULT_BYTES_MAX,
+        };
+        let request = request.map(|body| SizeLimit::new(body, bytes_max));
+        let service = request.uri().path().split('/').nth(1).unwrap_or_default();
+        let called = match service {
+            "etcdserverpb.KV" => of(&self.kv, visitor, kv).call(request),
+            "etcdserverpb.Watch" => of(&self.watch, visitor, watch).call(request),
+            "etcdserverpb.Lease" => of(&self.lease, visitor, lease).call(request),
+            "v3lockpb.Lock" => of(&self.lock, visitor, LockServer::from_arc).call(request),
+            "v3electionpb.Election" => {
+                of(&self.election, visitor, ElectionServer::from_arc).call(request)
+            }
+            "etcdserverpb.Cluster" => {
+                of(&self.cluster, visitor, ClusterServer::from_arc).call(request)
+            }
+            "etcdserverpb.Maintenance" => {
+                of(&self.maintenance, visitor, MaintenanceServer::from_arc).call(request)
+            }
+            "etcdserverpb.Auth" => of(&self.auth, visitor, AuthServer::from_arc).call(request),
+            "grpc.health.v1.Health" => self.health.clone().call(request),
+            unknown => {
+                let unknown: String = unknown.chars().take(64).collect();
+                let status = Status::unimplemented(format!("unknown service {unknown}"));
+                return Box::pin(ready(status.into_http()));
+            }
+        };
+        Box::pin(called.map(|Ok(answer)| answer.map(Body::new)))
+    }
+
+    /// Answers a request of the JSON gateway; one whose body doesn't end within the limit is given up, unless
+    /// it is of those that wait for others.
+    pub fn json<'a>(
+        &'a self,
+        request: Request<Incoming>,
+        visitor: Option<&'a Frontend>,
+        limit: Duration,
+    ) -> BoxFuture<'a, Response<Body>> {
+        Box::pin(self.call_gateway(request, visitor, limit))
+    }
+
+    async fn call_gateway(
+        &self,
+        mut request: Request<Incoming>,
+        visitor: Option<&Frontend>,
+        limit: Duration,
+    ) -> Response<Body> {
+        if let Some(router) = visitor {
+            request.extensions_mut().insert(self.of(router));
+        }
+        // The name of the same paths before they were stable; etcd 3.4 has it still.
+        if let Some(rest) = request.uri().path().strip_prefix(BETA)
+            && let Ok(stable) = ["/v3/", rest].concat().parse()
+        {
+            *request.uri_mut() = stable;
+        }
+        let limit = match WAITS.contains(&request.uri().path()) {
+            true => WAIT_MAX,
+            false => limit,
+        };
+        let wants_leader = leaderless::is_asked_for(request.headers());
+        if wants_leader && let Err(status) = self.leader.check() {
+            return gateway::refusal(&status);
+        }
+        let path = request.uri().path().to_owned();
+        let called = timeout(limit, self.gateway.call(request.map(Body::new)));
+        match called.await {
+            Ok(Ok(answer)) if wants_leader => self.leader.bound(&path, answer),
+            Ok(Ok(answer)) => answer,
+            Err(Elapsed { .. }) => {
+                (StatusCode::REQUEST_TIMEOUT, "Request Timeout\n").into_response()
+            }
+        }
+    }
+}
+
+type ShortWay = fn(Arc<Etcd>, Request<Incoming>) -> unary::Called;
+
+/// The calls that are made most.
+fn short_way(path: &str) -> Option<ShortWay> {
+    const KV_MAX: Option<usize> = Some(gateway::MAX_MESSAGE_BYTES);
+    macro_rules! call {
+        ($method:path, $bytes_max:expr) => {
+            |etcd, request| {
+                let work = |asked| async move { framed($method(&*etcd, asked).await?.get_ref()) };
+                unary::call(request, $bytes_max, work)
+            }
+        };
+    }
+    Some(match path {
+        "/etcdserverpb.KV/Range" => {
+            |etcd, request| unary::call(request, KV_MAX, |asked| etcd.answer_range(asked))
+        }
+        "/etcdserverpb.KV/Put" => call!(Kv::put, KV_MAX),
+        "/etcdserverpb.KV/DeleteRange" => call!(Kv::delete_range, KV_MAX),
+        "/etcdserverpb.KV/Txn" => call!(Kv::txn, KV_MAX),
+        "/v3lockpb.Lock/Lock" => call!(Lock::lock, None),
+        "/v3lockpb.Lock/Unlock" => call!(Lock::unlock, None),
+        _ => return None,
+    })
+}
+
+/// The service of a visitor, or the one for all.
+fn of<S: Clone>(own: &S, visitor: Option<Arc<Etcd>>, make: fn(Arc<Etcd>) -> S) -> S {
+    visitor.map_or_else(|| own.clone(), make)
+}
+
+fn kv(etcd: Arc<Etcd>) -> KvServer<Etcd> {
+    let kv = KvServer::from_arc(etcd).max_decoding_message_size(gateway::MAX_MESSAGE_BYTES);
+    kv.max_encoding_message_size(usize::MAX)
+}
+
+fn watch(etcd: Arc<Etcd>) -> WatchServer<Etcd> {
+    WatchServer::from_arc(etcd).max_encoding_message_size(usize::MAX)
+}
+
+fn lease(etcd: Arc<Etcd>) -> LeaseServer<Etcd> {
+    LeaseServer::from_arc(etcd).max_encoding_message_size(usize::MAX)
+}
+
+/// Whether a request is gRPC.
+pub fn is_grpc(parts: &Parts) -> bool {
+    let kind = parts.headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
+    kind.is_some_and(|kind| kind.starts_with(b"application/grpc"))
+}
+
+/// Whether a request is for the gateway, or for one of etcd's probes.
+pub fn is_gateway(uri: &Uri) -> bool {
+    let path = uri.path();
+    path.starts_with("/v3/") || path.starts_with(BETA) || probes::is_one(uri)
+}

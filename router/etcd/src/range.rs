@@ -1,0 +1,140 @@
+//! Reads of ranges.
+
+use caucus_access::Frontend;
+use caucus_api::arrange::{arrange, cuts_first};
+use caucus_api::limits::PAGE_KEYS_MAX;
+use caucus_api::shard::range_read::{Order, Target};
+use caucus_api::shard::{Item, RangeRead, Ranged};
+use caucus_etcd::etcdserverpb::RangeRequest;
+use caucus_ring::Revision;
+use caucus_router::{Listing, ReadAhead};
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::moment::Moment;
+use super::reply::refused;
+use super::{Patience, tree};
+
+/// Keys and values of one answer, which is one message. etcd has no limit of its own; its clients read
+/// up to 2 GiB.
+const ANSWER_BYTES_MAX: usize = 256 << 20;
+
+/// Reads one key, and the revision for the header.
+pub(super) async fn one(
+    router: &Frontend,
+    request: &RangeRequest,
+    moment: Moment,
+    deadline: Instant,
+) -> Result<(Ranged, Revision), Status> {
+    let key = request.key.clone();
+    let head = request.keys_only || request.count_only;
+    let read = match moment.near {
+        true => {
+            let at = moment.revision();
+            router.get_near(key.clone(), head, at, deadline).await
+        }
+        false => {
+            let at = (moment.at > 0).then_some(Revision(moment.at));
+            let read = router.get_at(key.clone(), head, at, moment.current, deadline);
+            read.await
+        }
+    };
+    let read = read.map_err(refused)?;
+    let record = read.record;
+    let count = u64::from(record.is_some());
+    let items = record.map(|record| Item {
+        key,
+        record: Some(record),
+    });
+    let asked = tree::range(request);
+    let ranged = arrange(&asked, items.into_iter().collect(), count);
+    let revision = match moment.near {
+        true => moment.current,
+        false => read.revision,
+    };
+    Ok((ranged, revision))
+}
+
+/// Reads a range in all groups at one revision, which is that of the header unless it lies in the past.
+pub(super) async fn many(
+    router: &Frontend,
+    request: &RangeRequest,
+    moment: Moment,
+    patience: impl Into<Patience>,
+) -> Result<(Ranged, Revision), Status> {
+    let patience = patience.into();
+    let asked = tree::range(request);
+    let in_order = asked.target() == Target::Key && asked.order() != Order::Descend;
+    let wanted = match usize::try_from(asked.limit) {
+        // One more, to know whether there are more.
+        Ok(limit) if limit > 0 && (in_order || cuts_first(&asked)) => limit.saturating_add(1),
+        Ok(_) | Err(_) => usize::MAX,
+    };
+    // Who reads all needn't have it counted as well.
+    let is_whole = wanted == usize::MAX && asked.filter.is_none() && !request.count_only;
+    let by_value = asked.target() == Target::Value;
+    let span = asked.span.clone().unwrap_or_default();
+    let mut listing = Listing {
+        start: span.start,
+        end: span.end,
+        keys_only: request.keys_only && !by_value,
+        revision: Some(moment.revision()),
+        near: moment.near,
+        filter: asked.filter,
+        count: !is_whole,
+        count_only: request.count_only,
+        ..Listing::default()
+    };
+    let mut items = Vec::new();
+    let mut count = None;
+    let mut bytes = 0;
+    loop {
+        listing.limit = (wanted - items.len()).min(PAGE_KEYS_MAX);
+        let page = router.list(&listing, moment.current, patience.next()).await;
+        let page = page.map_err(refused)?;
+        count.get_or_insert(page.count);
+        bytes += page.items.iter().map(size).sum::<usize>();
+        if bytes > ANSWER_BYTES_MAX {
+            return Err(Status::resource_exhausted(format!(
+                "caucus: an answer has at most {ANSWER_BYTES_MAX} bytes; ask with a limit"
+            )));
+        }
+        items.extend(page.items);
+        match page.next {
+            Some(next) if items.len() < wanted => listing.start = next,
+            Some(_) | None => break,
+        }
+        listing.count = false;
+        listing.read_ahead.get_or_insert_with(ReadAhead::default);
+    }
+    let count = match is_whole {
+        true => items.len() as u64,
+        false => count.unwrap_or(0),
+    };
+    let ranged = cut(&asked, items, count, in_order);
+    Ok((ranged, moment.current))
+}
+
+/// Keys that are in order already are only cut.
+fn cut(asked: &RangeRead, mut items: Vec<Item>, count: u64, in_order: bool) -> Ranged {
+    if !in_order {
+        let mut ranged = arrange(asked, items, count);
+        if asked.keys_only {
+            let records = ranged.items.iter_mut();
+            let records = records.filter_map(|item| item.record.as_mut());
+            records.for_each(|record| record.value.clear());
+        }
+        return ranged;
+    }
+    let limit = usize::try_from(asked.limit).unwrap_or(usize::MAX);
+    let more = limit > 0 && items.len() > limit;
+    if more {
+        items.truncate(limit);
+    }
+    Ranged { items, count, more }
+}
+
+fn size(item: &Item) -> usize {
+    let value = item.record.as_ref().map_or(0, |record| record.value.len());
+    item.key.len() + value
+}

@@ -1,0 +1,78 @@
+//! `Range` over gRPC.
+//!
+//! tonic's generated server encodes each answer anew. Here those who are told the same get the same bytes: a large listing
+//! costs more to encode than to read.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use caucus_access::Asks;
+use caucus_accounts::Access;
+use caucus_etcd::etcdserverpb::{RangeRequest, RangeResponse};
+use futures::future::BoxFuture;
+use prost::Message as _;
+use tonic::{Request, Status};
+
+use super::reply::refused;
+use super::unary::framed;
+use super::{Etcd, Patience, tree};
+use crate::metrics::EtcdCall;
+
+/// A larger response is encoded on a blocking thread: 100 MB would stall an async worker for tens of milliseconds.
+const INLINE_BYTES_MAX: usize = 2 << 20;
+
+async fn framed_range(response: RangeResponse) -> Result<Bytes, Status> {
+    let sizes = response.kvs.iter().map(|kv| kv.key.len() + kv.value.len());
+    if sizes.sum::<usize>() <= INLINE_BYTES_MAX {
+        return framed(&response);
+    }
+    let encoded = tokio::task::spawn_blocking(move || framed(&response)).await;
+    encoded.unwrap_or_else(|error| Err(Status::internal(error.to_string())))
+}
+
+impl Etcd {
+    /// Answers one key, or a range; [`framed`].
+    pub(super) async fn answer_range(
+        self: Arc<Self>,
+        request: Request<RangeRequest>,
+    ) -> Result<Bytes, Status> {
+        let patience = self.patience(request.metadata());
+        let request = request.into_inner();
+        if request.range_end.is_empty() {
+            let work = pin!(self.read_range(request, patience));
+            let answer = self.metrics.measured(EtcdCall::Range, work).await?;
+            return framed(answer.get_ref());
+        }
+        let work = Box::pin(self.read_range_with_others(request, patience));
+        let answer = self.metrics.measured(EtcdCall::Range, work).await?;
+        Ok(answer.into_inner())
+    }
+
+    /// As [`read_range`](Self::read_range), read and encoded once for all who ask for the same at the same time.
+    async fn read_range_with_others(
+        &self,
+        request: RangeRequest,
+        patience: Patience,
+    ) -> Result<Bytes, Status> {
+        let span = tree::span(&request.key, &request.range_end);
+        let asks = Asks::Range(Access::Read, &span.start, &span.end);
+        let allowed = self.router.allow(asks, patience.next()).await;
+        allowed.map_err(refused)?;
+        let question = request.encode_to_vec().into();
+        // For all who ask, each of whom may.
+        let this = Etcd {
+            router: self.router.as_system(),
+            ..self.clone()
+        };
+        let reading = Arc::new(move || {
+            let (this, request) = (this.clone(), request.clone());
+            Box::pin(async move {
+                let response = this.read_range(request, patience).await?;
+                framed_range(response).await
+            }) as BoxFuture<'_, _>
+        });
+        let answer = self.alike.read(question, patience.until, reading).await;
+        answer.unwrap_or_else(|| Err(Status::deadline_exceeded("context deadline exceeded")))
+    }
+}

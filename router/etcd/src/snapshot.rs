@@ -1,0 +1,253 @@
+//! The whole store as a file of etcd: what `etcdctl snapshot save` gets, and `etcdutl snapshot restore` takes.
+//!
+//! ```text
+//!  keys in their order ─▶ a file, and an index ─▶ sorted by revision ─▶ a database of bbolt, sent as it is made
+//! ```
+//!
+//! etcd sorts its keys by revision, and nothing here does. So values lie in a file until their turn comes; 24 bytes of each key
+//! are in memory.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::FileExt as _;
+use std::pin::Pin;
+
+use aws_lc_rs::digest::{Context, SHA256};
+use bytes::{Bytes, BytesMut};
+use caucus_access::Wanted;
+use caucus_api::backup::{self, Kind};
+use caucus_etcd::bolt::{Entries, LeaseRecord, Plan};
+use caucus_etcd::etcdserverpb::SnapshotResponse;
+use futures::{Stream, StreamExt as _};
+use prost::Message as _;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::Etcd;
+use super::maintenance::CLUSTER_VERSION;
+use super::reply::key_value;
+
+/// A message carries so much, as etcd's does.
+const BLOB_BYTES: usize = 32 << 10;
+/// Messages that wait to be sent.
+const WAITING: usize = 16;
+
+type Answers = Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;
+
+/// Where a key's value lies, and the revision that etcd sorts it by.
+#[derive(Clone, Copy)]
+struct Place {
+    revision: u64,
+    at: u64,
+    bytes: u32,
+    /// Its turn among those of the same revision.
+    turn: u32,
+}
+
+/// Keys by revision.
+struct Keys {
+    places: Vec<Place>,
+    values: File,
+}
+
+impl Entries for Keys {
+    fn count(&self) -> usize {
+        self.places.len()
+    }
+
+    fn key(&self, number: usize) -> Vec<u8> {
+        let place = self.places[number];
+        revision(place.revision, place.turn)
+    }
+
+    fn value_bytes(&self, number: usize) -> usize {
+        self.places[number].bytes as usize
+    }
+
+    fn append_value(&self, number: usize, out: &mut Vec<u8>) -> io::Result<()> {
+        let place = self.places[number];
+        let from = out.len();
+        out.resize(from + place.bytes as usize, 0);
+        self.values.read_exact_at(&mut out[from..], place.at)
+    }
+}
+
+/// A revision as etcd writes it, so that its bytes are in order.
+fn revision(main: u64, sub: u32) -> Vec<u8> {
+    let mut bytes = main.to_be_bytes().to_vec();
+    bytes.push(b'_');
+    bytes.extend_from_slice(&u64::from(sub).to_be_bytes());
+    bytes
+}
+
+type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
+
+impl Etcd {
+    /// The store as it is now.
+    pub(super) async fn whole_store(&self, deadline: Instant) -> Result<Answers, Status> {
+        let contents = self.router.contents(Wanted::default(), deadline).await;
+        let (revision, mut entries) =
+            contents.map_err(|problem| Status::unavailable(format!("caucus: {problem}")))?;
+        let failed = |error: io::Error| Status::internal(format!("caucus: {error}"));
+        let values = tempfile::tempfile_in(self.node.scratch()).map_err(failed)?;
+        let mut spool = Spool {
+            places: Vec::new(),
+            leases: Vec::new(),
+            values: BufWriter::new(values),
+            at: 0,
+        };
+        let mut arrived = BytesMut::new();
+        while let Some(some) = entries.next().await {
+            arrived.extend_from_slice(&some);
+            // Pages of a few megabytes: the file takes them as memory does.
+            spool.take(&mut arrived)?;
+        }
+        let (sender, blobs) = mpsc::channel(WAITING);
+        tokio::task::spawn_blocking(move || {
+            if let Err(error) = spool.send(revision.0, &sender) {
+                _ = sender.blocking_send(Err(failed(error)));
+            }
+        });
+        let blobs = futures::stream::unfold(blobs, |mut blobs| async {
+            let blob = blobs.recv().await?;
+            Some((blob, blobs))
+        });
+        Ok(Box::pin(blobs))
+    }
+}
+
+/// What has arrived.
+struct Spool {
+    places: Vec<Place>,
+    leases: Pairs,
+    values: BufWriter<File>,
+    at: u64,
+}
+
+impl Spool {
+    fn take(&mut self, arrived: &mut BytesMut) -> Result<(), Status> {
+        let bad = |error: &dyn std::fmt::Display| Status::unavailable(format!("caucus: {error}"));
+        while let Some(entry) = backup::take(arrived).map_err(|error| bad(&error))? {
+            match entry.kind {
+                Some(Kind::Key(item)) => {
+                    let value = key_value(item.key, item.record.unwrap_or_default());
+                    let bytes = value.encode_to_vec();
+                    self.places.push(Place {
+                        revision: value.mod_revision as u64,
+                        at: self.at,
+                        bytes: bytes.len() as u32,
+                        turn: 0,
+                    });
+                    self.at += bytes.len() as u64;
+                    self.values.write_all(&bytes).map_err(|error| bad(&error))?;
+                }
+                Some(Kind::Lease(lease)) => {
+                    let record = LeaseRecord {
+                        id: lease.id as i64,
+                        ttl: lease.ttl_s as i64,
+                    };
+                    let key = lease.id.to_be_bytes().to_vec();
+                    self.leases.push((key, record.encode_to_vec()));
+                }
+                Some(Kind::Failed(why)) => return Err(bad(&why)),
+                Some(Kind::Deleted(_) | Kind::End(_)) | None => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn send(
+        self,
+        current: u64,
+        to: &mpsc::Sender<Result<SnapshotResponse, Status>>,
+    ) -> io::Result<()> {
+        let values = self
+            .values
+            .into_inner()
+            .map_err(io::IntoInnerError::into_error)?;
+        let (mut places, mut leases) = (self.places, self.leases);
+        places.sort_unstable_by_key(|place| (place.revision, place.at));
+        for number in 1..places.len() {
+            if places[number].revision == places[number - 1].revision {
+                places[number].turn = places[number - 1].turn + 1;
+            }
+        }
+        leases.sort_unstable();
+        let keys = Keys { places, values };
+        // Nothing of the past is there: so etcd says, and goes on from this revision.
+        let compacted = revision(current, 0);
+        let meta: Pairs = vec![
+            (b"consistent_index".to_vec(), 1_u64.to_be_bytes().to_vec()),
+            (b"finishedCompactRev".to_vec(), compacted.clone()),
+            (b"scheduledCompactRev".to_vec(), compacted),
+            (b"term".to_vec(), 1_u64.to_be_bytes().to_vec()),
+        ];
+        let none = Pairs::new();
+        let plan = Plan::new(vec![
+            ("alarm", &none),
+            ("auth", &none),
+            ("authRoles", &none),
+            ("authUsers", &none),
+            ("cluster", &none),
+            ("key", &keys),
+            ("lease", &leases),
+            ("members", &none),
+            ("members_removed", &none),
+            ("meta", &meta),
+        ]);
+        let mut blobs = Blobs {
+            to,
+            left: plan.bytes(),
+            sum: Context::new(&SHA256),
+            buffer: Vec::with_capacity(BLOB_BYTES),
+        };
+        plan.write(&mut blobs)?;
+        blobs.flush()?;
+        let sum = std::mem::replace(&mut blobs.sum, Context::new(&SHA256)).finish();
+        blobs.answer(sum.as_ref().to_vec().into())
+    }
+}
+
+/// Cuts what is written into messages, and adds it up.
+struct Blobs<'a> {
+    to: &'a mpsc::Sender<Result<SnapshotResponse, Status>>,
+    left: u64,
+    sum: Context,
+    buffer: Vec<u8>,
+}
+
+impl Blobs<'_> {
+    fn answer(&self, blob: Bytes) -> io::Result<()> {
+        let answer = SnapshotResponse {
+            header: None,
+            remaining_bytes: self.left,
+            blob,
+            version: CLUSTER_VERSION.to_owned(),
+        };
+        let gone = |_| io::Error::from(io::ErrorKind::BrokenPipe);
+        self.to.blocking_send(Ok(answer)).map_err(gone)
+    }
+}
+
+impl Write for Blobs<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let room = BLOB_BYTES - self.buffer.len();
+        let taken = &bytes[..room.min(bytes.len())];
+        self.buffer.extend_from_slice(taken);
+        if self.buffer.len() == BLOB_BYTES {
+            self.flush()?;
+        }
+        Ok(taken.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        if self.buffer.is_empty() {
+            return Ok(());
+        }
+        let blob = std::mem::replace(&mut self.buffer, Vec::with_capacity(BLOB_BYTES));
+        self.sum.update(&blob);
+        self.left -= blob.len() as u64;
+        self.answer(blob.into())
+    }
+}

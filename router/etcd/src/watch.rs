@@ -1,0 +1,404 @@
+//! The Watch service: many watches on one stream.
+//!
+//! Answers are made only as the client takes them, so a client that takes none holds back its own watches
+//! and nothing else. A watch at a revision that isn't granted yet waits for it. Marks of progress are told
+//! when every event up to them has been.
+//!
+//! As in etcd a watch may begin at the compacted revision, and gets what happened at it.
+
+mod create;
+mod events;
+mod pace;
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::pin::Pin;
+use std::time::Duration;
+
+use caucus_access::{Lately, Watches};
+use caucus_etcd::etcdserverpb::watch_request::RequestUnion;
+use caucus_etcd::etcdserverpb::watch_server::Watch;
+use caucus_etcd::etcdserverpb::{
+    WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse,
+};
+use caucus_etcd::{CancelReason, NO_WATCH, Refusal};
+use caucus_ring::Revision;
+use caucus_router::watch::{End, WatchMessage, WatchUpdate};
+use caucus_router::{Error, Reason};
+use futures::Stream;
+use futures::stream::unfold;
+use tokio::time::{Instant, sleep_until};
+use tonic::{Request, Response, Status, Streaming};
+
+use self::create::Wanted;
+use self::pace::Pace;
+use super::oracle::Gone;
+use super::reply::denied;
+use super::{Answer, Etcd};
+
+/// Watches of one stream.
+const WATCHES_MAX: usize = 1 << 20;
+/// Requests for progress that wait; of more than that, the newest is answered with a newer one.
+const WANTED_MAX: usize = 16;
+/// Progress of quiet watches isn't told more often than this, as in etcd.
+const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// The header of a client that would rather go elsewhere than wait where there is no leader.
+const REQUIRE_LEADER: &str = "hasleader";
+
+type Answers = Pin<Box<dyn Stream<Item = Result<WatchResponse, Status>> + Send>>;
+
+#[tonic::async_trait]
+impl Watch for Etcd {
+    type WatchStream = Answers;
+
+    async fn watch(&self, request: Request<Streaming<WatchRequest>>) -> Answer<Answers> {
+        let wants_leader = request.metadata().get(REQUIRE_LEADER);
+        let leader_gone = match wants_leader.is_some_and(|wants| wants == "true") {
+            true => self.listeners.oracle_gone(),
+            false => Gone::never(),
+        };
+        let every = self.options.watch_progress_interval;
+        let every = self.router.spread(every.max(PROGRESS_INTERVAL_MIN));
+        let session = Session {
+            watches: self.router.watches(),
+            etcd: self.clone(),
+            asked: Some(request.into_inner()),
+            open: HashMap::new(),
+            next_id: 0,
+            answers: VecDeque::new(),
+            wanted: Vec::new(),
+            every,
+            next_look: Instant::now() + every,
+            notifying: 0,
+            quiet: Vec::new(),
+            lately: Lately::default(),
+            leader_gone,
+        };
+        let answers = unfold(Some(session), |session| async {
+            let mut session = session?;
+            match session.next().await {
+                Ok(Some(answer)) => Some((Ok(answer), Some(session))),
+                Ok(None) => None,
+                Err(status) => Some((Err(status), None)),
+            }
+        });
+        Ok(Response::new(Box::pin(answers)))
+    }
+}
+
+/// One stream.
+struct Session {
+    etcd: Etcd,
+    watches: Watches,
+    /// `None`: the client will ask for nothing more.
+    asked: Option<Streaming<WatchRequest>>,
+    open: HashMap<i64, Open>,
+    /// The next number of those that the client leaves to be chosen.
+    next_id: i64,
+    answers: VecDeque<WatchResponse>,
+    /// Progress that the client asked for, and the watches that haven't got so far.
+    wanted: Vec<(Revision, HashSet<i64>)>,
+    /// The time between two looks for watches that are quiet, and the next of them.
+    every: Duration,
+    next_look: Instant,
+    /// The number of watches that want that.
+    notifying: usize,
+    /// Those that were quiet at the last look, while a revision for their marks is asked for.
+    quiet: Vec<i64>,
+    lately: Lately,
+    leader_gone: Gone,
+}
+
+/// An open watch.
+struct Open {
+    wanted: Wanted,
+    pace: Pace,
+}
+
+impl Session {
+    /// `None`: there is no watch, and there won't be any.
+    async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
+        loop {
+            if let Some(answer) = self.answers.pop_front() {
+                return Ok(Some(answer));
+            }
+            if self.asked.is_none() && self.open.is_empty() {
+                return Ok(None);
+            }
+            tokio::select! {
+                asked = asked(&mut self.asked) => match asked? {
+                    Some(request) => self.ask(request).await?,
+                    // What is open goes on until the client goes.
+                    None => self.asked = None,
+                },
+                message = self.watches.next() => self.take(message).await?,
+                () = sleep_until(self.next_look), if self.notifying > 0 => self.look(),
+                revision = self.lately.answer() => self.notify(revision),
+                () = self.leader_gone.wait() => return Err(Refusal::NoLeader.into()),
+                () = self.etcd.shutdown.cancelled() => {
+                    return Err(Status::unavailable("etcdserver: server stopped"));
+                }
+            }
+        }
+    }
+
+    async fn ask(&mut self, request: WatchRequest) -> Result<(), Status> {
+        match request.request_union {
+            Some(RequestUnion::CreateRequest(create)) => self.create(create).await,
+            Some(RequestUnion::CancelRequest(WatchCancelRequest { watch_id })) => {
+                if self.forget(watch_id) {
+                    self.watches.close(watch_id as u64);
+                    let revision = self.etcd.router.highest();
+                    self.answers.push_back(WatchResponse {
+                        canceled: true,
+                        ..self.answer(watch_id, revision)
+                    });
+                    self.reached(watch_id, u64::MAX);
+                }
+                Ok(())
+            }
+            Some(RequestUnion::ProgressRequest(_)) => {
+                let revision = self.etcd.router.granted(self.deadline()).await;
+                let revision = revision.map_err(interrupted)?;
+                let all: HashSet<i64> = self.open.keys().copied().collect();
+                for watch in &all {
+                    self.watches.reach(*watch as u64, revision);
+                }
+                if self.wanted.len() >= WANTED_MAX {
+                    self.wanted.pop();
+                }
+                self.wanted.push((revision, all));
+                self.reached(NO_WATCH, 0);
+                Ok(())
+            }
+            None => Ok(()),
+        }
+    }
+
+    async fn create(&mut self, create: WatchCreateRequest) -> Result<(), Status> {
+        let deadline = self.deadline();
+        let current = self.etcd.router.granted(deadline).await;
+        let current = current.map_err(interrupted)?;
+        let wanted = Wanted::read(&create, current).and_then(|wanted| {
+            if create.watch_id != 0 && self.open.contains_key(&create.watch_id) {
+                return Err(CancelReason::DuplicateId.to_string());
+            }
+            if self.open.len() >= WATCHES_MAX {
+                return Err(format!(
+                    "caucus: a stream has at most {WATCHES_MAX} watches"
+                ));
+            }
+            Ok(wanted)
+        });
+        let wanted = match wanted {
+            Ok(wanted) => wanted,
+            Err(reason) => {
+                self.answers.push_back(WatchResponse {
+                    created: true,
+                    canceled: true,
+                    cancel_reason: reason,
+                    ..self.answer(NO_WATCH, current)
+                });
+                return Ok(());
+            }
+        };
+        let id = match create.watch_id {
+            0 => self.choose_id(),
+            id => id,
+        };
+        let opened = self.watches.open(id as u64, &wanted.spec, deadline).await;
+        if let Err(Error {
+            reason: Reason::Denied(denial),
+            ..
+        }) = opened
+        {
+            self.answers.push_back(WatchResponse {
+                created: true,
+                canceled: true,
+                cancel_reason: denied(denial).to_string(),
+                ..self.answer(NO_WATCH, current)
+            });
+            return Ok(());
+        }
+        opened.map_err(interrupted)?;
+        // A client takes an answer for progress as of all that it watches then.
+        for (revision, missing) in &mut self.wanted {
+            missing.insert(id);
+            self.watches.reach(id as u64, *revision);
+        }
+        if wanted.progress_notify {
+            if self.notifying == 0 {
+                self.next_look = Instant::now() + self.every;
+            }
+            self.notifying += 1;
+        }
+        let open = Open {
+            wanted,
+            pace: Pace::default(),
+        };
+        self.open.insert(id, open);
+        self.answers.push_back(WatchResponse {
+            created: true,
+            ..self.answer(id, current)
+        });
+        Ok(())
+    }
+
+    fn choose_id(&mut self) -> i64 {
+        while self.open.contains_key(&self.next_id) {
+            self.next_id += 1;
+        }
+        self.next_id += 1;
+        self.next_id - 1
+    }
+
+    /// Whether there was such a watch.
+    fn forget(&mut self, id: i64) -> bool {
+        let open = self.open.remove(&id);
+        let notifies = open.as_ref().map(|open| open.wanted.progress_notify);
+        self.notifying -= usize::from(notifies == Some(true));
+        open.is_some()
+    }
+
+    async fn take(&mut self, message: WatchMessage) -> Result<(), Status> {
+        let id = message.watch as i64;
+        let (events, through) = match message.update {
+            WatchUpdate::Events { events, through } => (events, through),
+            WatchUpdate::Ended(end) => {
+                let (compacted, why) = match end {
+                    End::Compacted { revision } => (revision as i64, String::new()),
+                    End::Denied(denial) => (0, denied(denial).to_string()),
+                    End::Refused(why) => (0, format!("caucus: {why}")),
+                    End::Lagging { resume } => return self.resume(id, resume).await,
+                };
+                self.ended(id, compacted, why);
+                return Ok(());
+            }
+        };
+        let Some(open) = self.open.get_mut(&id) else {
+            return Ok(());
+        };
+        let wanted = &open.wanted;
+        let events = events.iter().filter(|event| wanted.passes(event));
+        let events: Vec<_> = events
+            .map(|event| events::told(event, wanted.spec.previous))
+            .collect();
+        let fragment = wanted.fragment;
+        let speaks = open.pace.goes_on(!events.is_empty());
+        if !events.is_empty() {
+            let answer = self.answer(id, Revision(through));
+            match fragment {
+                true => self.answers.extend(events::divided(answer, events)),
+                false => self.answers.push_back(WatchResponse { events, ..answer }),
+            }
+        } else if speaks {
+            // One that waits for a later revision is ahead of all that there is.
+            let through = Revision(through).min(self.etcd.router.highest());
+            let mark = self.answer(id, through);
+            self.answers.push_back(mark);
+        }
+        self.reached(id, through);
+        Ok(())
+    }
+
+    /// Goes on with a watch whose client took nothing for long: it would take a cancelled one for ended.
+    async fn resume(&mut self, id: i64, from: u64) -> Result<(), Status> {
+        let Some(open) = self.open.get_mut(&id) else {
+            return Ok(());
+        };
+        open.pace.restart();
+        let spec = &mut open.wanted.spec;
+        (spec.from, spec.strict) = (Some(Revision(from)), false);
+        let spec = spec.clone();
+        let opened = self.watches.open(id as u64, &spec, self.deadline()).await;
+        opened.map_err(interrupted)?;
+        for (revision, missing) in &self.wanted {
+            if missing.contains(&id) {
+                self.watches.reach(id as u64, *revision);
+            }
+        }
+        Ok(())
+    }
+
+    fn ended(&mut self, id: i64, compact_revision: i64, cancel_reason: String) {
+        self.forget(id);
+        self.answers.push_back(WatchResponse {
+            canceled: true,
+            compact_revision,
+            cancel_reason,
+            ..self.answer(id, self.etcd.router.highest())
+        });
+        self.reached(id, u64::MAX);
+    }
+
+    /// A watch has got to a revision: tells the progress that all have got to.
+    fn reached(&mut self, id: i64, through: u64) {
+        for (revision, missing) in &mut self.wanted {
+            if through >= revision.0 {
+                missing.remove(&id);
+            }
+        }
+        let over = self
+            .wanted
+            .extract_if(.., |(_, missing)| missing.is_empty());
+        let over: Vec<(Revision, HashSet<i64>)> = over.collect();
+        for (revision, _) in over {
+            let mark = self.answer(NO_WATCH, revision);
+            self.answers.push_back(mark);
+        }
+    }
+
+    /// Looks for the watches that want to say how far they are when nothing happens, and have told nothing since the
+    /// last look.
+    fn look(&mut self) {
+        self.next_look = Instant::now() + self.every;
+        if self.lately.is_asked() {
+            return;
+        }
+        for (id, open) in &mut self.open {
+            if open.wanted.progress_notify && open.pace.look() {
+                self.quiet.push(*id);
+            }
+        }
+        if !self.quiet.is_empty() {
+            self.lately.ask(&self.etcd.router, self.every);
+        }
+    }
+
+    /// Lets the quiet ones say that they have got to a revision, as soon as they have.
+    fn notify(&mut self, revision: Option<Revision>) {
+        let quiet = std::mem::take(&mut self.quiet);
+        let Some(revision) = revision else { return };
+        for id in quiet {
+            if self.open.get_mut(&id).is_some_and(|open| open.pace.ask()) {
+                self.watches.reach(id as u64, revision);
+            }
+        }
+    }
+
+    fn answer(&self, watch_id: i64, revision: Revision) -> WatchResponse {
+        WatchResponse {
+            header: Some(self.etcd.header(revision)),
+            watch_id,
+            ..WatchResponse::default()
+        }
+    }
+
+    fn deadline(&self) -> Instant {
+        Instant::now() + self.etcd.router.options().timeout
+    }
+}
+
+/// Ends a stream in a way that its client goes on from: at most other errors it gives all its watches up.
+fn interrupted(_: Error) -> Status {
+    Refusal::Timeout.into()
+}
+
+async fn asked(
+    stream: &mut Option<Streaming<WatchRequest>>,
+) -> Result<Option<WatchRequest>, Status> {
+    match stream {
+        Some(stream) => stream.message().await,
+        None => std::future::pending().await,
+    }
+}

@@ -1,0 +1,51 @@
+//! Dispatch by protocol on the client port.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use caucus_access::Frontend;
+use caucus_etcd_server::{Mount, is_gateway, is_grpc};
+use caucus_http::reply::Answer;
+use caucus_http::{Mounted, Mounts, Problem};
+use futures::future::BoxFuture;
+use http::request::Parts;
+use http::{Request, Response};
+use hyper::body::Incoming;
+
+/// Mounts the etcd API and the console on the HTTP server.
+pub(crate) struct Dispatch {
+    pub(crate) etcd: Mount,
+}
+
+impl Mounts for Dispatch {
+    fn select(&self, parts: &Parts) -> Option<Mounted> {
+        if is_grpc(parts) {
+            Some(Mounted::Grpc)
+        } else if is_gateway(&parts.uri) {
+            Some(Mounted::Gateway)
+        } else {
+            caucus_console::is_asked_for(parts).then_some(Mounted::Console)
+        }
+    }
+
+    fn grpc(
+        &self,
+        request: Request<Incoming>,
+        visitor: Option<&Frontend>,
+    ) -> BoxFuture<'_, Response<Body>> {
+        self.etcd.grpc(request, visitor)
+    }
+
+    fn json<'a>(
+        &'a self,
+        request: Request<Incoming>,
+        visitor: Option<&'a Frontend>,
+        limit: Duration,
+    ) -> BoxFuture<'a, Response<Body>> {
+        self.etcd.json(request, visitor, limit)
+    }
+
+    fn console(&self, parts: &Parts) -> Result<Answer, Problem> {
+        caucus_console::answer(parts)
+    }
+}

@@ -1,0 +1,76 @@
+//! The port: who comes is let in under a limit.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use caucus_access::Frontend;
+use caucus_zookeeper_server::{GREETING_MAX, Server};
+pub use caucus_zookeeper_server::{Options, describe_metrics};
+use futures::future::BoxFuture;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::serve::{accept, enter};
+
+/// Serves until `shutdown`; returns when the last connection has ended.
+///
+/// Boxed, so that it is compiled in this crate, and not in each one that calls it.
+pub fn serve(
+    listener: TcpListener,
+    frontend: Frontend,
+    options: Options,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    Box::pin(accept_all(listener, frontend, options, shutdown))
+}
+
+async fn accept_all(
+    listener: TcpListener,
+    frontend: Frontend,
+    options: Options,
+    shutdown: CancellationToken,
+) {
+    let permits = Arc::new(Semaphore::new(options.connections_max));
+    let server = Server::new(frontend, options);
+    let tasks = TaskTracker::new();
+    for task in server.background_tasks(&shutdown) {
+        tasks.spawn(task);
+    }
+    loop {
+        let accepted = tokio::select! {
+            () = shutdown.cancelled() => break,
+            accepted = accept(&listener, &permits) => accepted,
+        };
+        match accepted {
+            Ok((stream, address, permit)) => {
+                let (server, shutdown) = (server.clone(), shutdown.child_token());
+                tasks.spawn(async move {
+                    server.connections().increment(1.0);
+                    welcome((stream, address), &server, shutdown).await;
+                    server.connections().decrement(1.0);
+                    drop(permit);
+                });
+            }
+            Err(error) => {
+                // Usually: out of file descriptors. Others are being closed meanwhile.
+                tracing::warn!(%error, "cannot accept a client of ZooKeeper's protocol");
+                sleep(Duration::from_millis(50)).await;
+            }
+        }
+    }
+    drop(listener);
+    tasks.close();
+    tasks.wait().await;
+}
+
+async fn welcome(accepted: (TcpStream, SocketAddr), server: &Server, cut: CancellationToken) {
+    let door = (&server.options().door, GREETING_MAX);
+    let Some((stream, peer)) = enter(accepted, door, &cut).await else {
+        return;
+    };
+    server.serve_connection(stream, peer, cut).await;
+}

@@ -1,0 +1,431 @@
+//! Users and roles.
+//!
+//! | route | |
+//! |---|---|
+//! | `GET /v1/auth` | whether rights are checked, and who asks |
+//! | `PUT /v1/auth` | has them checked from now on, or not |
+//! | `POST /v1/auth/token` | a token for a name and a password |
+//! | `POST`, `DELETE /v1/auth/session` | the same as a cookie, for browsers |
+//! | `GET /v1/users`, `GET`, `PUT`, `DELETE /v1/users/{user}` | users |
+//! | `GET /v1/roles`, `GET`, `PUT`, `DELETE /v1/roles/{role}` | roles |
+
+mod described;
+mod permission;
+
+use std::sync::Arc;
+
+use caucus_access::{About, Asks, Frontend, Unchanged, cookie};
+use caucus_accounts::{
+    Accounts, Change, Duty, Limits, NAME_BYTES_MAX, NewRole, ROOT, Refusal, Role, Settled, User,
+};
+use caucus_client::Known;
+use http::header::{CACHE_CONTROL, SET_COOKIE};
+use http::request::Parts;
+use http::{HeaderValue, Method, StatusCode};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+pub(super) use self::described::operations;
+use self::permission::Permitted;
+use super::body;
+use super::call::{self, TIMEOUT};
+use super::params::Params;
+use super::payload::Payload;
+use super::problem::{Code, Problem, invalid};
+use super::reply::{self, Answer};
+
+/// A browser forgets who signed in after so long.
+const SESSION_S: u64 = 12 * 3600;
+
+/// A name and a password.
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct SignIn {
+    user: String,
+    password: String,
+}
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Switch {
+    /// Whether rights are checked.
+    enabled: bool,
+}
+
+/// A user as it is to be; what isn't given stays.
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "UserSet")]
+struct WantedUser {
+    /// Without one the user comes with a certificate.
+    password: Option<String>,
+    /// All of them.
+    roles: Option<Vec<String>>,
+}
+
+/// A role as it is to be.
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "RoleSet")]
+struct WantedRole {
+    #[serde(default)]
+    permissions: Vec<Permitted>,
+    #[serde(default)]
+    duty: WantedDuty,
+    limits: Option<WantedLimits>,
+    /// All privileges of the role. If the field is omitted, an existing role keeps its privileges and a new role has none.
+    privileges: Option<Vec<Privilege>>,
+}
+
+/// A cluster-wide operation that a role may perform.
+#[derive(PartialEq, serde::Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
+enum Privilege {
+    Compact,
+}
+
+/// The most that each user with the role gets at one node; without a number, as much as there is.
+#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(inline)]
+struct WantedLimits {
+    /// Requests a second.
+    requests_per_s: Option<u32>,
+    /// Open watches.
+    watches: Option<u32>,
+    /// Leases that live.
+    leases: Option<u32>,
+}
+
+/// What the role may do besides; each includes those before it.
+#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
+enum WantedDuty {
+    #[default]
+    None,
+    Status,
+    Rebalance,
+    Admin,
+}
+
+/// Answers all of them.
+pub(super) async fn handle(
+    router: &Frontend,
+    parts: &Parts,
+    payload: &mut Payload,
+) -> Result<Answer, Problem> {
+    let params = Params::parse(parts.uri.query(), TIMEOUT)?;
+    let deadline = Instant::now() + params.timeout(parts, router.options())?;
+    let words: Vec<&str> = parts.uri.path().split('/').skip(2).collect();
+    let allowed = match (&parts.method, &words[..]) {
+        (&Method::GET, ["auth"]) => return state(router, deadline).await,
+        (&Method::PUT, ["auth"]) => {
+            router.allow(Asks::Duty(Duty::Admin), deadline).await?;
+            let Switch { enabled } = body::parse(&payload.read().await?)?;
+            let switched = match enabled {
+                true => router.guard(deadline).await,
+                false => router.change_accounts(Change::TurnOff(()), deadline).await,
+            };
+            switched.map_err(refused)?;
+            return state(router, deadline).await;
+        }
+        (&Method::POST, ["auth", "token"]) => return sign_in(router, payload, deadline).await,
+        (&Method::POST, ["auth", "session"]) => {
+            return open_session(router, parts, payload, deadline).await;
+        }
+        (&Method::DELETE, ["auth", "session"]) => {
+            return with_cookie(reply::empty(StatusCode::NO_CONTENT), &cookie("", 0, false));
+        }
+        (&Method::GET, ["users"]) => {
+            let known = router.accounts(About::All, deadline).await?;
+            let accounts = known.accounts();
+            let users = accounts.users().into_iter();
+            let users = users.filter_map(|name| Some(user(name, accounts.user(name)?)));
+            return Ok(json_of(&json!({ "users": users.collect::<Vec<Value>>() })));
+        }
+        (&Method::GET, ["roles"]) => {
+            let known = router.accounts(About::All, deadline).await?;
+            let accounts = known.accounts();
+            let roles = accounts.roles().into_iter();
+            let roles = roles.filter_map(|name| Some(role(name, accounts.role(name)?)));
+            return Ok(json_of(&json!({ "roles": roles.collect::<Vec<Value>>() })));
+        }
+        (_, ["users", named]) => {
+            let named = call::name(named)?;
+            return of_user(router, (&parts.method, named), payload, deadline).await;
+        }
+        (_, ["roles", named]) => {
+            let named = call::name(named)?;
+            return of_role(router, (&parts.method, named), payload, deadline).await;
+        }
+        (_, ["auth"]) => "GET, PUT",
+        (_, ["auth", "token"]) => "POST",
+        (_, ["auth", "session"]) => "POST, DELETE",
+        (_, ["users" | "roles"]) => "GET",
+        _ => {
+            let path: String = parts.uri.path().chars().take(128).collect();
+            return Err(Problem::new(
+                Code::NotFound,
+                format!("there is no route `{path}`"),
+            ));
+        }
+    };
+    Err(Problem::method_not_allowed(allowed))
+}
+
+async fn state(router: &Frontend, deadline: Instant) -> Result<Answer, Problem> {
+    let known = router.newest_accounts(deadline).await?;
+    let name = router.user_name();
+    let rights = name.and_then(|name| known.rights(name));
+    let has = |duty: &Duty| rights.as_ref().is_some_and(|rights| rights.has(*duty));
+    let duties = [Duty::Admin, Duty::Rebalance, Duty::Status];
+    let duty = duties.into_iter().find(has).unwrap_or(Duty::None);
+    let mut state = json!({
+        "enabled": known.accounts().is_on(),
+        "version": known.accounts().version(),
+        "duty": word_of(duty),
+    });
+    if let Some(name) = name {
+        state["user"] = name.into();
+    }
+    Ok(json_of(&state))
+}
+
+async fn token(
+    router: &Frontend,
+    payload: &mut Payload,
+    deadline: Instant,
+) -> Result<(String, u64), Problem> {
+    let SignIn { user, password } = body::parse(&payload.read().await?)?;
+    let token = router.sign_in(&user, &password, deadline).await?;
+    token.ok_or_else(|| Problem::new(Code::NotGuarded, "nobody has to sign in here"))
+}
+
+async fn sign_in(
+    router: &Frontend,
+    payload: &mut Payload,
+    deadline: Instant,
+) -> Result<Answer, Problem> {
+    let (token, expires) = token(router, payload, deadline).await?;
+    Ok(json_of(&json!({ "token": token, "expires": expires })))
+}
+
+async fn open_session(
+    router: &Frontend,
+    parts: &Parts,
+    payload: &mut Payload,
+    deadline: Instant,
+) -> Result<Answer, Problem> {
+    let (token, expires) = token(router, payload, deadline).await?;
+    let is_encrypted = parts.extensions.get::<Encrypted>().is_some();
+    let cookie = cookie(&token, SESSION_S, is_encrypted);
+    with_cookie(json_of(&json!({ "expires": expires })), &cookie)
+}
+
+/// In the extensions of a request that came through TLS.
+#[derive(Clone, Copy)]
+pub(super) struct Encrypted;
+
+fn with_cookie(mut answer: Answer, cookie: &str) -> Result<Answer, Problem> {
+    let cookie = HeaderValue::from_str(cookie);
+    let cookie = cookie.map_err(|_| invalid("the token fits into no header"))?;
+    answer.headers_mut().insert(SET_COOKIE, cookie);
+    Ok(answer)
+}
+
+async fn of_user(
+    router: &Frontend,
+    (method, name): (&Method, String),
+    payload: &mut Payload,
+    deadline: Instant,
+) -> Result<Answer, Problem> {
+    let changed = match *method {
+        Method::GET => {
+            let known = router.accounts(About::User(&name), deadline).await?;
+            return shown_user(&known, &name);
+        }
+        Method::PUT => {
+            let WantedUser { password, roles } = body::parse(&payload.read().await?)?;
+            let known = router.accounts(About::All, deadline).await?;
+            let before = known.accounts().user(&name);
+            let roles = roles.or_else(|| Some(before?.roles.clone()));
+            let mut all = roles.iter().flatten();
+            if let Some(missing) = all.find(|role| role_of(known.accounts(), role).is_none()) {
+                let missing: String = missing.chars().take(NAME_BYTES_MAX).collect();
+                let why = format!("{}: `{missing}`", Refusal::NoRole);
+                return Err(Problem::new(Code::RoleNotFound, why));
+            }
+            let password = match password {
+                Some(password) => Some(router.hash(password).await?),
+                None => None,
+            };
+            let settled = Settled {
+                name: name.clone(),
+                password,
+                roles: roles.unwrap_or_default(),
+            };
+            Change::SetUser(settled)
+        }
+        Method::DELETE => Change::DeleteUser(name.clone()),
+        _ => return Err(Problem::method_not_allowed("GET, PUT, DELETE")),
+    };
+    let known = change(router, changed, deadline).await?;
+    match *method {
+        Method::DELETE => Ok(reply::empty(StatusCode::NO_CONTENT)),
+        _ => shown_user(&known, &name),
+    }
+}
+
+async fn of_role(
+    router: &Frontend,
+    (method, name): (&Method, String),
+    payload: &mut Payload,
+    deadline: Instant,
+) -> Result<Answer, Problem> {
+    let changed = match *method {
+        Method::GET => {
+            let known = router.accounts(About::Role(&name), deadline).await?;
+            return shown_role(&known, &name);
+        }
+        Method::PUT => {
+            let wanted = body::parse(&payload.read().await?)?;
+            let WantedRole {
+                permissions,
+                duty,
+                limits,
+                privileges,
+            } = wanted;
+            let permissions = permissions.into_iter().map(Permitted::permission);
+            let duty = match duty {
+                WantedDuty::None => Duty::None,
+                WantedDuty::Status => Duty::Status,
+                WantedDuty::Rebalance => Duty::Rebalance,
+                WantedDuty::Admin => Duty::Admin,
+            };
+            let role = Role {
+                permissions: permissions.collect::<Result<_, _>>()?,
+                duty: duty as i32,
+                limits: limits.map(|limits| Limits {
+                    requests: limits.requests_per_s.unwrap_or(0),
+                    watches: limits.watches.unwrap_or(0),
+                    leases: limits.leases.unwrap_or(0),
+                }),
+                compact: privileges.map(|privileges| privileges.contains(&Privilege::Compact)),
+            };
+            if role.compacts() != role.writes() && !router.records_privileges() {
+                router.allow(Asks::Duty(Duty::Admin), deadline).await?;
+                let why = "the privilege `compact` requires format level 6; until `caucus cluster upgrade`, write permission implies it";
+                return Err(Problem::new(Code::MixedVersions, why));
+            }
+            Change::SetRole(NewRole {
+                name: name.clone(),
+                role: Some(role),
+            })
+        }
+        Method::DELETE => Change::DeleteRole(name.clone()),
+        _ => return Err(Problem::method_not_allowed("GET, PUT, DELETE")),
+    };
+    let known = change(router, changed, deadline).await?;
+    match *method {
+        Method::DELETE => Ok(reply::empty(StatusCode::NO_CONTENT)),
+        _ => shown_role(&known, &name),
+    }
+}
+
+async fn change(
+    router: &Frontend,
+    change: Change,
+    deadline: Instant,
+) -> Result<Arc<Known>, Problem> {
+    let changed = router.change_accounts(change, deadline).await;
+    changed.map_err(refused)?;
+    Ok(router.newest_accounts(deadline).await?)
+}
+
+pub(super) fn refused(unchanged: Unchanged) -> Problem {
+    let refusal = match unchanged {
+        Unchanged::Refused(refusal) => refusal,
+        Unchanged::Failed(error) => return error.into(),
+        Unchanged::Other(word, detail) if word == "mixed_versions" => {
+            return Problem::new(Code::MixedVersions, detail);
+        }
+        Unchanged::Other(_, detail) => return invalid(detail),
+    };
+    let code = match refusal {
+        Refusal::BadName => Code::BadName,
+        Refusal::UserExists | Refusal::RoleExists => Code::Exists,
+        Refusal::NoUser => Code::UserNotFound,
+        Refusal::NoRole => Code::RoleNotFound,
+        Refusal::NoRootUser | Refusal::NoRootRole | Refusal::RootStays => Code::RootNeeded,
+        Refusal::NotGranted | Refusal::NotPermitted | Refusal::EmptyRange | Refusal::TooMany => {
+            Code::InvalidRequest
+        }
+    };
+    Problem::new(code, refusal.to_string())
+}
+
+fn shown_user(known: &Known, name: &str) -> Result<Answer, Problem> {
+    let found = known.accounts().user(name);
+    let found = found.ok_or_else(|| refused(Unchanged::Refused(Refusal::NoUser)))?;
+    Ok(json_of(&user(name, found)))
+}
+
+fn shown_role(known: &Known, name: &str) -> Result<Answer, Problem> {
+    let found = role_of(known.accounts(), name);
+    let found = found.ok_or_else(|| refused(Unchanged::Refused(Refusal::NoRole)))?;
+    Ok(json_of(&role(name, &found)))
+}
+
+/// The role `root` needs no record.
+fn role_of(accounts: &Accounts, name: &str) -> Option<Role> {
+    let bare = || (name == ROOT).then(Role::default);
+    accounts.role(name).cloned().or_else(bare)
+}
+
+fn user(name: &str, user: &User) -> Value {
+    json!({ "name": name, "has_password": !user.password.is_empty(), "roles": user.roles })
+}
+
+fn role(name: &str, role: &Role) -> Value {
+    let duty = if name == ROOT {
+        Duty::Admin
+    } else {
+        role.duty()
+    };
+    let permissions = match name {
+        ROOT => vec![permission::all()],
+        _ => role.permissions.iter().map(permission::shown).collect(),
+    };
+    let mut shown = json!({ "name": name, "permissions": permissions, "duty": word_of(duty) });
+    let compacts = role.compacts() || duty == Duty::Admin;
+    shown["privileges"] = Vec::from_iter(compacts.then_some("compact")).into();
+    let limits = role.limits.unwrap_or_default();
+    let limits = [
+        ("requests_per_s", limits.requests),
+        ("watches", limits.watches),
+        ("leases", limits.leases),
+    ];
+    for (word, most) in limits.into_iter().filter(|(_, most)| *most > 0) {
+        shown["limits"][word] = most.into();
+    }
+    shown
+}
+
+fn word_of(duty: Duty) -> &'static str {
+    match duty {
+        Duty::None => "none",
+        Duty::Status => "status",
+        Duty::Rebalance => "rebalance",
+        Duty::Admin => "admin",
+    }
+}
+
+/// Nobody keeps it: what it says is for one reader.
+fn json_of(body: &Value) -> Answer {
+    let mut answer = reply::json(StatusCode::OK, body.to_string().into_bytes());
+    let headers = answer.headers_mut();
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    answer
+}

@@ -1,0 +1,145 @@
+//! The description of what `accounts` answers.
+
+use serde_json::json;
+
+use super::{SignIn, Switch, WantedRole, WantedUser, permission};
+use crate::call::TIMEOUT;
+use crate::openapi::{self, Operation, fields, text, word};
+use crate::problem::Code;
+
+const DUTIES: &str = "none status rebalance admin";
+const REFUSED: &[Code] = &[Code::NotSignedIn, Code::PermissionDenied];
+const CHANGED: &[Code] = &[
+    Code::NotSignedIn,
+    Code::PermissionDenied,
+    Code::MixedVersions,
+    Code::BadName,
+    Code::RoleNotFound,
+    Code::RootNeeded,
+];
+
+pub(crate) fn operations() -> Vec<Operation> {
+    let mut all = of_auth();
+    all.extend(of_users());
+    all.extend(of_roles());
+    all
+}
+
+fn of_auth() -> Vec<Operation> {
+    let state = fields()
+        .booleans("enabled")
+        .numbers("version")
+        .texts("user?")
+        .has("duty", word(DUTIES));
+    let state = state.named("Auth");
+    let sign_in = json!({ "user": "ann", "password": "…" });
+    vec![
+        openapi::get(
+            "get_auth",
+            "/v1/auth",
+            "Whether rights are checked, and who asks",
+        )
+        .query(TIMEOUT)
+        .gives(200, state.clone()),
+        openapi::put(
+            "set_auth",
+            "/v1/auth",
+            "Has rights checked from now on, or not",
+        )
+        .query(TIMEOUT)
+        .takes::<Switch>()
+        .gives(200, state)
+        .fails(CHANGED),
+        openapi::post(
+            "sign_in",
+            "/v1/auth/token",
+            "Gives a token for a name and a password",
+        )
+        .query(TIMEOUT)
+        .takes::<SignIn>()
+        .example(sign_in.clone())
+        .gives(200, fields().texts("token").numbers("expires"))
+        .fails(&[Code::NotSignedIn, Code::NotGuarded]),
+        openapi::post(
+            "open_session",
+            "/v1/auth/session",
+            "The same as a cookie, for browsers",
+        )
+        .query(TIMEOUT)
+        .takes::<SignIn>()
+        .example(sign_in)
+        .gives(200, fields().numbers("expires"))
+        .fails(&[Code::NotSignedIn, Code::NotGuarded]),
+        openapi::delete("close_session", "/v1/auth/session", "Forgets the cookie")
+            .query(TIMEOUT)
+            .done(),
+    ]
+}
+
+fn of_users() -> Vec<Operation> {
+    let user = fields().texts("name").booleans("has_password");
+    let user = user.list("roles", text()).named("User");
+    vec![
+        openapi::get("list_users", "/v1/users", "All users")
+            .query(TIMEOUT)
+            .gives(200, fields().list("users", user.clone()))
+            .fails(REFUSED),
+        openapi::get("get_user", "/v1/users/{user}", "A user")
+            .query(TIMEOUT)
+            .gives(200, user.clone())
+            .fails(&[REFUSED, &[Code::UserNotFound][..]].concat()),
+        openapi::put(
+            "set_user",
+            "/v1/users/{user}",
+            "Makes a user, or changes one",
+        )
+        .query(TIMEOUT)
+        .takes::<WantedUser>()
+        .gives(200, user)
+        .fails(CHANGED),
+        openapi::delete("delete_user", "/v1/users/{user}", "Deletes a user")
+            .query(TIMEOUT)
+            .done()
+            .fails(&[CHANGED, &[Code::UserNotFound][..]].concat()),
+    ]
+}
+
+fn of_roles() -> Vec<Operation> {
+    let role = fields()
+        .texts("name")
+        .list("permissions", permission::described())
+        .has("duty", word(DUTIES))
+        .list("privileges", word("compact"))
+        .has(
+            "limits?",
+            fields().numbers("requests_per_s? watches? leases?"),
+        );
+    let role = role.named("Role");
+    vec![
+        openapi::get("list_roles", "/v1/roles", "All roles")
+            .query(TIMEOUT)
+            .gives(200, fields().list("roles", role.clone()))
+            .fails(REFUSED),
+        openapi::get("get_role", "/v1/roles/{role}", "A role")
+            .query(TIMEOUT)
+            .gives(200, role.clone())
+            .fails(&[REFUSED, &[Code::RoleNotFound][..]].concat()),
+        openapi::put(
+            "set_role",
+            "/v1/roles/{role}",
+            "Makes a role, or changes one",
+        )
+        .query(TIMEOUT)
+        .takes::<WantedRole>()
+        .gives(200, role)
+        .fails(CHANGED),
+        openapi::delete(
+            "delete_role",
+            "/v1/roles/{role}",
+            "Deletes a role, and takes it from all users",
+        )
+        .query(TIMEOUT)
+        .done()
+        .fails(CHANGED),
+    ]
+}

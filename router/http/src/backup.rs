@@ -1,0 +1,275 @@
+//! All that the store holds, for backups, and the way back. What a backup looks like is the business of `caucus backup`.
+//!
+//! | route | |
+//! |---|---|
+//! | `GET /v1/backup` | all keys at one revision, or all changes after one |
+//! | `POST /v1/restore/begin` | an empty store, whose revisions go on above those of the backup |
+//! | `POST /v1/restore` | puts and deletes keys as a backup has them |
+
+mod contents;
+mod trees;
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use bytes::BytesMut;
+use caucus_access::{Asks, Frontend};
+use caucus_accounts::{Access, Duty};
+use caucus_api::backup::{self, Kind, MEDIA_TYPE};
+use caucus_api::range::prefix_end;
+use caucus_api::shard::{Delete, Item, Put, Write};
+use caucus_api::{WriteAction, limits, znode};
+use caucus_ring::Revision;
+use caucus_router::{Error, Listing, Op, Reason};
+use futures::future::BoxFuture;
+use http::request::Parts;
+use http::{Method, StatusCode, Uri};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+pub(super) use self::contents::begin;
+use super::call::TIMEOUT;
+use super::front::Cold;
+use super::openapi::{self, Operation, fields, text};
+use super::operator::no_map;
+use super::params::Params;
+use super::payload::Payload;
+use super::problem::{Code, Problem, invalid};
+use super::reply::{self, Answer};
+use super::{body, key};
+
+/// What the node knows of the backups that the cluster makes of itself: as `GET /v1/backups` answers.
+pub type Backups = Arc<dyn Fn() -> BoxFuture<'static, Result<Value, String>> + Send + Sync>;
+
+/// Entries of one `POST /v1/restore`, in bytes: room for the largest, and for many small ones.
+const RESTORED_BYTES_MAX: usize = 4 << 20;
+/// Replicas of releases before this format level would give restored keys other versions.
+const LEVEL: u32 = 3;
+/// Numbers of JSON are exact up to here.
+const REVISION_MAX: u64 = 1 << 53;
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "RestoreBegin")]
+struct Begin {
+    /// Revisions go on above this one, and nobody can read or watch what was before; 0: as they are.
+    above: u64,
+    /// Only keys with this prefix must not be there yet.
+    #[serde(default)]
+    prefix: String,
+    /// Performs the checks and changes nothing.
+    #[serde(default)]
+    dry_run: bool,
+}
+
+pub(super) fn operations() -> Vec<Operation> {
+    let entries = "All keys at one revision, or all changes after one";
+    let begin = "Prepares an empty store for what a backup has";
+    let restore = "Puts and deletes keys as a backup has them";
+    let saved = fields()
+        .texts("backup time kind cluster?")
+        .numbers("revision entries bytes stored_bytes")
+        .booleans("encrypted");
+    let saved = fields()
+        .texts("place? cluster? failure?")
+        .numbers("every_minutes?")
+        .list("backups", saved.named("Backup"));
+    let list = "What the cluster has saved of itself";
+    vec![
+        openapi::get("list_backups", "/v1/backups", list)
+            .gives(200, saved)
+            .fails(&[Code::Unavailable]),
+        openapi::get("backup", "/v1/backup", entries)
+            .query(contents::PARAMS)
+            .param(
+                "after",
+                openapi::number(),
+                "only what has changed after this revision",
+            )
+            .answers_with(200, MEDIA_TYPE, text())
+            .fails(&[Code::Compacted, Code::FutureRevision]),
+        openapi::post("begin_restore", "/v1/restore/begin", begin)
+            .query(TIMEOUT)
+            .takes::<Begin>()
+            .example(json!({ "above": 0, "prefix": "/restored/" }))
+            .gives(200, fields().numbers("revision"))
+            .fails(&[Code::Exists, Code::MixedVersions, Code::InvalidRequest]),
+        openapi::post("restore", "/v1/restore", restore)
+            .query(TIMEOUT)
+            .takes_value()
+            .gives(200, fields().numbers("entries revision"))
+            .fails(&[Code::InvalidRequest, Code::LeaseNotFound]),
+    ]
+}
+
+/// `GET /v1/backups`.
+pub(super) async fn list(State(cold): State<Cold>, uri: Uri) -> Answer {
+    let answer = async {
+        Params::parse(uri.query(), &[])?;
+        match &cold.backups {
+            None => Ok(json!({ "backups": [] })),
+            Some(told) => told()
+                .await
+                .map_err(|why| Problem::new(Code::Unavailable, why)),
+        }
+    };
+    match answer.await {
+        Ok(told) => reply::json(StatusCode::OK, told.to_string().into_bytes()),
+        Err(problem) => problem.into_response(),
+    }
+}
+
+/// Answers both routes that restore.
+pub(super) async fn restore(
+    router: &Frontend,
+    parts: &Parts,
+    payload: &mut Payload,
+) -> Result<Answer, Problem> {
+    let begins = match parts.uri.path() {
+        "/v1/restore" => false,
+        "/v1/restore/begin" => true,
+        _ => return Err(Problem::new(Code::NotFound, "there is no such route")),
+    };
+    if parts.method != Method::POST {
+        return Err(Problem::method_not_allowed("POST"));
+    }
+    let params = Params::parse(parts.uri.query(), TIMEOUT)?;
+    let deadline = Instant::now() + params.timeout(parts, router.options())?;
+    match begins {
+        true => prepare(router, payload, deadline).await,
+        false => put_all(router, payload, deadline).await,
+    }
+}
+
+async fn prepare(
+    router: &Frontend,
+    payload: &mut Payload,
+    deadline: Instant,
+) -> Result<Answer, Problem> {
+    let Begin {
+        above,
+        prefix,
+        dry_run,
+    } = body::parse(&payload.read().await?)?;
+    let end = prefix_end(prefix.as_bytes()).unwrap_or_default();
+    let asks = Asks::Range(Access::Write, prefix.as_bytes(), &end);
+    router.allow(asks, deadline).await?;
+    if above > REVISION_MAX {
+        return Err(invalid(format!("revisions go up to {REVISION_MAX}")));
+    }
+    // Child counts and sequence numbers are in other records, which a partial restore would leave wrong.
+    if znode::root_of(prefix.as_bytes()).is_some_and(|root| root.len() < prefix.len()) {
+        return Err(invalid(format!(
+            "`{prefix}` is inside a ZooKeeper tree, which can only be restored as a whole"
+        )));
+    }
+    let map = router.map().ok_or_else(no_map)?;
+    if map.under_way().level < LEVEL {
+        let why =
+            "some nodes are of a release that can't restore keys: see `caucus cluster upgrade`";
+        return Err(Problem::new(Code::MixedVersions, why));
+    }
+    let there = Listing {
+        end,
+        start: prefix.into(),
+        limit: 1,
+        keys_only: true,
+        ..Listing::default()
+    };
+    let page = router.list(&there, Revision(0), deadline).await?;
+    if let Some(first) = page.items.first() {
+        let first = String::from_utf8_lossy(&first.key);
+        let why = format!("there are keys already, such as `{first}`");
+        return Err(Problem::new(Code::Exists, why));
+    }
+    let mut revision = page.revision;
+    if above > 0 {
+        router.allow(Asks::Duty(Duty::Admin), deadline).await?;
+    }
+    if above > 0 && !dry_run {
+        revision = router.skip_to(Revision(above), deadline).await?;
+        match router.compact(revision, deadline).await {
+            // Somebody has begun before, and it came to nothing.
+            Err(error) if matches!(error.reason, Reason::Compacted { .. }) => {}
+            done => done?,
+        }
+    }
+    Ok(reply::object(StatusCode::OK, |object| {
+        object.number("revision", revision.0);
+    }))
+}
+
+/// No key may be among them twice: they are written all at once.
+async fn put_all(
+    router: &Frontend,
+    payload: &mut Payload,
+    deadline: Instant,
+) -> Result<Answer, Problem> {
+    let mut arrived = BytesMut::from(payload.read_up_to(RESTORED_BYTES_MAX).await?);
+    let (mut ops, mut leased) = (Vec::new(), Vec::new());
+    let mut trees = trees::Restored::default();
+    let bad = |error: backup::BadEntry| invalid(error.to_string());
+    while let Some(entry) = backup::take(&mut arrived).map_err(bad)? {
+        let Some(kind) = trees.take(entry.kind) else {
+            continue;
+        };
+        let write = match Some(kind) {
+            Some(Kind::Key(item)) => put_of(item)?,
+            Some(Kind::Deleted(deleted)) => Write {
+                key: key::checked(deleted.key)?,
+                action: Some(WriteAction::Delete(Delete {})),
+                ..Write::default()
+            },
+            Some(Kind::Lease(_) | Kind::End(_) | Kind::Failed(_)) | None => {
+                return Err(invalid("only keys can be restored here"));
+            }
+        };
+        match &write.action {
+            // Its group has to hear of the lease first.
+            Some(WriteAction::Put(put)) if put.lease != 0 => leased.push(write),
+            _ => ops.push(Op::Write(write)),
+        }
+    }
+    if !arrived.is_empty() {
+        return Err(invalid("the last entry isn't whole"));
+    }
+    let count = ops.len() + leased.len() + trees.len();
+    trees.write(router, deadline).await?;
+    // In their order: it says who is first in a queue.
+    let of_leases = async {
+        for write in leased {
+            router.write(write, None, deadline).await?;
+        }
+        Ok::<(), Error>(())
+    };
+    let (done, of_leases) = tokio::join!(router.batch(ops, deadline), of_leases);
+    of_leases?;
+    let done = done.into_iter().map(|done| done.map(drop));
+    done.collect::<Result<(), Error>>()?;
+    Ok(reply::object(StatusCode::OK, |object| {
+        object.number("entries", count as u64);
+        object.number("revision", router.highest().0);
+    }))
+}
+
+fn put_of(item: Item) -> Result<Write, Problem> {
+    let record = item.record.unwrap_or_default();
+    if record.value.len() > limits::VALUE_BYTES_MAX {
+        let key = String::from_utf8_lossy(&item.key[..item.key.len().min(limits::KEY_BYTES_MAX)]);
+        let (bytes, limit) = (record.value.len(), limits::VALUE_BYTES_MAX);
+        let why = format!("the value of `{key}` has {bytes} bytes, and the limit is {limit}");
+        return Err(Problem::new(Code::ValueTooLarge, why));
+    }
+    let put = Put {
+        value: record.value,
+        content_type: record.content_type,
+        lease: record.lease,
+        version: record.version,
+        ..Put::default()
+    };
+    Ok(Write {
+        key: key::checked(item.key)?,
+        action: Some(WriteAction::Put(put)),
+        ..Write::default()
+    })
+}

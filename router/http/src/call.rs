@@ -1,0 +1,138 @@
+//! One call of a recipe.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use caucus_access::Frontend;
+use caucus_router::IdempotencyKey;
+use http::Method;
+use http::request::Parts;
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::key::percent_decode;
+use crate::params::Params;
+use crate::payload::Payload;
+use crate::problem::{Code, Problem, invalid};
+use crate::{body, idempotency};
+
+/// The longest name of a lock, a counter, a topic, …
+const NAME_BYTES_MAX: usize = 255;
+
+/// The parameters of most calls.
+pub(crate) const TIMEOUT: &[&str] = &["timeout"];
+
+/// The longest wait of one call, in seconds.
+pub(crate) const WAIT_S_MAX: f64 = 3600.0;
+
+/// A call of a recipe.
+pub(crate) struct Call<'a> {
+    pub(crate) router: &'a Frontend,
+    pub(crate) parts: &'a Parts,
+    pub(crate) payload: &'a mut Payload,
+    /// The rest of the path after the recipe's name, not decoded yet.
+    pub(crate) rest: &'a str,
+    pub(crate) shutdown: &'a CancellationToken,
+}
+
+impl<'a> Call<'a> {
+    /// The segments of the path after the recipe's name; a `/` at the end means nothing.
+    pub(crate) fn segments(&self) -> Vec<&'a str> {
+        let rest = self.rest.strip_suffix('/').unwrap_or(self.rest);
+        match rest {
+            "" => Vec::new(),
+            rest => rest.split('/').collect(),
+        }
+    }
+
+    /// Whether a parameter is there, whatever its value.
+    pub(crate) fn asks(&self, name: &str) -> bool {
+        let mut pairs = self.parts.uri.query().unwrap_or_default().split('&');
+        pairs.any(|pair| pair.split('=').next() == Some(name))
+    }
+
+    pub(crate) fn method(&self) -> &Method {
+        &self.parts.method
+    }
+
+    pub(crate) fn params(&self, allowed: &[&'static str]) -> Result<Params<'a>, Problem> {
+        Params::parse(self.parts.uri.query(), allowed)
+    }
+
+    pub(crate) fn deadline(&self, params: &Params<'_>) -> Result<Instant, Problem> {
+        Ok(Instant::now() + params.timeout(self.parts, self.router.options())?)
+    }
+
+    /// The body, which is JSON; none is the empty object.
+    pub(crate) async fn json<T: DeserializeOwned>(&mut self) -> Result<(T, Bytes), Problem> {
+        let body = self.payload.read().await?;
+        Ok((body::parse_any(&body)?, body))
+    }
+
+    /// The body of a `POST` that has no parameter but `timeout`, as JSON and as it came; and the deadline.
+    pub(crate) async fn post<T: DeserializeOwned>(
+        &mut self,
+    ) -> Result<(T, Bytes, Instant), Problem> {
+        self.only(&Method::POST, "POST")?;
+        let deadline = self.deadline(&self.params(TIMEOUT)?)?;
+        let (asked, body) = self.json().await?;
+        Ok((asked, body, deadline))
+    }
+
+    /// The client's name of the request, which asks for `body` at this path.
+    pub(crate) fn idempotency_key(&self, body: &[u8]) -> Result<Option<IdempotencyKey>, Problem> {
+        let scope = [
+            self.parts.method.as_str().as_bytes(),
+            self.parts.uri.path().as_bytes(),
+        ];
+        idempotency::name(self.parts, &scope, &[body])
+    }
+
+    /// Refuses other methods.
+    pub(crate) fn only(&self, method: &Method, allowed: &'static str) -> Result<(), Problem> {
+        match self.method() == method {
+            true => Ok(()),
+            false => Err(Problem::method_not_allowed(allowed)),
+        }
+    }
+
+    pub(crate) fn no_route(&self) -> Problem {
+        let path: String = self.parts.uri.path().chars().take(128).collect();
+        Problem::new(Code::NotFound, format!("there is no route `{path}`"))
+    }
+}
+
+/// The time to wait, in seconds.
+pub(crate) fn wait(seconds: f64) -> Result<Duration, Problem> {
+    let allowed = (0.0..=WAIT_S_MAX).contains(&seconds);
+    let wait = Duration::try_from_secs_f64(seconds).ok();
+    wait.filter(|_| allowed).ok_or_else(|| {
+        invalid(format!(
+            "`wait` is a number of seconds from 0 to {WAIT_S_MAX}"
+        ))
+    })
+}
+
+/// The name in a segment of a path.
+pub(crate) fn name(segment: &str) -> Result<String, Problem> {
+    let name = percent_decode(segment)?;
+    check_name(&String::from_utf8_lossy(&name))?;
+    String::from_utf8(name.into_owned()).map_err(|_| bad_name())
+}
+
+/// Whether a name can be one.
+pub(crate) fn check_name(name: &str) -> Result<(), Problem> {
+    let allowed = (1..=NAME_BYTES_MAX).contains(&name.len());
+    match allowed && !name.bytes().any(|byte| byte.is_ascii_control()) {
+        true => Ok(()),
+        false => Err(bad_name()),
+    }
+}
+
+fn bad_name() -> Problem {
+    Problem::new(
+        Code::BadName,
+        format!("a name is UTF-8 of 1 to {NAME_BYTES_MAX} bytes without control characters"),
+    )
+}

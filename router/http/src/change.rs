@@ -1,0 +1,127 @@
+//! `POST /v1/kv/{key}/increment` and `/append`: a key's next value made of its old one, at one revision.
+
+use bytes::Bytes;
+use caucus_access::Frontend;
+use caucus_api::TxnOpAnswer;
+use caucus_api::shard::Record;
+use caucus_api::shard::change::By;
+use caucus_api::txn::TxnBuilder;
+use http::StatusCode;
+use http::request::Parts;
+use tokio::time::Instant;
+
+use super::call::TIMEOUT;
+use super::openapi::{self, Operation};
+use super::params::Params;
+use super::payload::Payload;
+use super::problem::{Code, Problem};
+use super::reply::{self, Answer};
+use super::{body, idempotency, key, kv, txn};
+
+/// A way to change a value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum How {
+    Increment,
+    Append,
+}
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct IncrementBody {
+    /// 1 if it is missing.
+    #[serde(default)]
+    by: Option<i64>,
+}
+
+pub(super) fn operations() -> Vec<Operation> {
+    let change = |id, path, summary| {
+        openapi::post(id, path, summary)
+            .query(TIMEOUT)
+            .named()
+            .gives(200, kv::record())
+            .fails(&[Code::Impossible])
+    };
+    let (increment, append) = ("/v1/kv/{key}/increment", "/v1/kv/{key}/append");
+    vec![
+        change("increment_key", increment, "Adds to an integer").takes::<IncrementBody>(),
+        change("append_to_key", append, "Appends the body to a value").takes_value(),
+    ]
+}
+
+/// Answers a change of one key. `path` is what follows `/v1/kv/`.
+pub(super) async fn handle(
+    router: &Frontend,
+    parts: &Parts,
+    path: Option<&str>,
+    payload: &mut Payload,
+) -> Result<Answer, Problem> {
+    let (path, how) = split(path.unwrap_or_default())?;
+    let changed = change(router, parts, path, how, payload);
+    changed.await.map_err(Problem::of_write)
+}
+
+async fn change(
+    router: &Frontend,
+    parts: &Parts,
+    path: &str,
+    how: How,
+    payload: &mut Payload,
+) -> Result<Answer, Problem> {
+    let params = Params::parse(parts.uri.query(), TIMEOUT)?;
+    let key = key::from_path(path)?;
+    let timeout = params.timeout(parts, router.options())?;
+    let body = payload.read().await?;
+    let scope: [&[u8]; 2] = [how.word().as_bytes(), &key];
+    let name = idempotency::name(parts, &scope, &[&body])?;
+    let txn = TxnBuilder::new().change(&key, by(how, body)?).build();
+    let deadline = Instant::now() + timeout;
+    let transacted = router.txn(txn, name, deadline).await?;
+    let done = transacted.done;
+    if let Some(problem) = &done.problem {
+        return Err(txn::impossible(problem));
+    }
+    let changed = match done.answers.into_iter().next().and_then(|did| did.answer) {
+        Some(TxnOpAnswer::Changed(changed)) => changed.record,
+        Some(_) | None => None,
+    };
+    // Asked again so late that what it made is compacted: it was done all the same.
+    let record = changed.unwrap_or_else(|| Record {
+        mod_revision: done.revision,
+        ..Record::default()
+    });
+    let mut out = Vec::new();
+    kv::write_record(&mut out, &key, &record);
+    let mut answer = reply::json(StatusCode::OK, out);
+    reply::set_etag(answer.headers_mut(), record.mod_revision);
+    reply::set_revision(answer.headers_mut(), transacted.revision);
+    Ok(answer)
+}
+
+impl How {
+    fn word(self) -> &'static str {
+        match self {
+            How::Increment => "increment",
+            How::Append => "append",
+        }
+    }
+}
+
+fn split(path: &str) -> Result<(&str, How), Problem> {
+    for how in [How::Increment, How::Append] {
+        let key = path.strip_suffix(how.word());
+        if let Some(key) = key.and_then(|key| key.strip_suffix('/')) {
+            return Ok((key, how));
+        }
+    }
+    Err(Problem::method_not_allowed(kv::METHODS))
+}
+
+fn by(how: How, body: Bytes) -> Result<By, Problem> {
+    match how {
+        How::Append => Ok(By::Append(body)),
+        How::Increment => {
+            let asked: IncrementBody = body::parse_any(&body)?;
+            Ok(By::Add(asked.by.unwrap_or(1)))
+        }
+    }
+}

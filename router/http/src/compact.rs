@@ -1,0 +1,107 @@
+//! Compaction: `POST /v1/compact` with `{"revision": R}` or `{"keep_seconds": S}`.
+
+use std::time::Duration;
+
+use caucus_access::Frontend;
+use caucus_ring::Revision;
+use caucus_router::{AgeLookup, Error, Reason};
+use http::request::Parts;
+use http::{Method, StatusCode};
+use tokio::time::Instant;
+
+use super::body;
+use super::call::TIMEOUT;
+use super::openapi::{self, Operation, fields};
+use super::params::Params;
+use super::payload::Payload;
+use super::problem::{Code, Problem, invalid};
+use super::reply::{self, Answer};
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct CompactBody {
+    /// Discards history up to this revision. A request has either this field or `keep_seconds`.
+    #[schemars(range(min = 1))]
+    revision: Option<u64>,
+    /// Discards only history that is older than this.
+    keep_seconds: Option<u64>,
+}
+
+pub(super) fn operations() -> Vec<Operation> {
+    let summary = "Discards history up to a revision or an age";
+    vec![
+        openapi::post("compact", "/v1/compact", summary)
+            .query(TIMEOUT)
+            .takes::<CompactBody>()
+            .example(serde_json::json!({ "revision": 1 }))
+            .gives(
+                200,
+                fields()
+                    .numbers("compacted kept_seconds?")
+                    .booleans("advanced?"),
+            )
+            .fails(&[Code::Compacted, Code::FutureRevision, Code::AgeUnknown]),
+    ]
+}
+
+/// Answers when every group has it in its log: no read below the revision succeeds any more.
+pub(super) async fn handle(
+    router: &Frontend,
+    parts: &Parts,
+    payload: &mut Payload,
+) -> Result<Answer, Problem> {
+    if parts.method != Method::POST {
+        return Err(Problem::method_not_allowed("POST"));
+    }
+    let params = Params::parse(parts.uri.query(), TIMEOUT)?;
+    let deadline = Instant::now() + params.timeout(parts, router.options())?;
+    let body = payload.read().await?;
+    let asked: CompactBody = body::parse(&body)?;
+    match (asked.revision, asked.keep_seconds) {
+        (Some(0), None) => Err(invalid("the revision is 1 or above")),
+        (Some(revision), None) => {
+            router.compact(Revision(revision), deadline).await?;
+            Ok(reply::object(StatusCode::OK, |object| {
+                object.number("compacted", revision);
+            }))
+        }
+        (None, Some(seconds)) => by_age(router, seconds, deadline).await,
+        (Some(_), Some(_)) => Err(invalid("`revision` and `keep_seconds` exclude each other")),
+        (None, None) => Err(Problem::new(
+            Code::MalformedJson,
+            "missing field `revision` or `keep_seconds`",
+        )),
+    }
+}
+
+/// Having nothing to discard is a success, so that a scheduled job does not fail on an idle cluster.
+async fn by_age(router: &Frontend, seconds: u64, deadline: Instant) -> Result<Answer, Problem> {
+    let keep = Duration::from_secs(seconds);
+    let (revision, age) = match router.revision_at_age(keep, deadline).await? {
+        AgeLookup::Found { revision, age } => (revision, age),
+        AgeLookup::Unknown { oldest } => {
+            let known = oldest.as_secs();
+            let detail = format!(
+                "nothing was compacted: this node has tracked revisions only since its start, for {known} s; \
+                 retry in {} s, keep at most {known} s, or compact to a revision",
+                seconds - known
+            );
+            return Err(Problem::new(Code::AgeUnknown, detail));
+        }
+    };
+    let (compacted, advanced) = match router.compact(revision, deadline).await {
+        Ok(()) => (revision.0, true),
+        Err(Error {
+            reason: Reason::Compacted { revision },
+            ..
+        }) => (revision, false),
+        Err(error) => return Err(error.into()),
+    };
+    Ok(reply::object(StatusCode::OK, |object| {
+        object.number("compacted", compacted);
+        object.boolean("advanced", advanced);
+        if advanced {
+            object.number("kept_seconds", age.as_secs());
+        }
+    }))
+}

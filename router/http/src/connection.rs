@@ -1,0 +1,160 @@
+//! One client connection: HTTP/1.1 or HTTP/2, its idle timeout, and its graceful shutdown.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use caucus_access::{Frontend, Peer};
+use caucus_tls::Stream;
+use futures::future::BoxFuture;
+use http::header::CONNECTION;
+use http::{HeaderValue, Request, Version};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::front::Front;
+use super::gathering::Gathering;
+use super::idle::{Answering, Calls};
+use super::{Hooks, wire};
+
+/// The HTTP/2 connection window. h2 closes a connection whose unread small DATA frames exceed a budget of half this window,
+/// at up to 256 bytes a frame. With this size the 1 MiB window of a stream throttles a burst of lease keepalives first.
+const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
+
+/// Settings of the HTTP server.
+#[derive(Debug, Clone)]
+pub struct ServerOptions {
+    /// The time limit for the head of a request, and for an idle connection.
+    pub header_read_timeout: Duration,
+    /// The time limit for the body of a request.
+    pub body_timeout: Duration,
+    /// The maximum number of concurrent streams of an HTTP/2 connection.
+    pub streams_max: u32,
+    /// The time that requests in progress have to finish at shutdown.
+    pub shutdown_grace: Duration,
+    /// The origins that may send cross-origin requests; `*` allows all.
+    pub origins: Vec<String>,
+}
+
+/// The HTTP server of a node. The caller accepts connections and performs the TLS handshake.
+pub struct Server {
+    front: Arc<Front>,
+    builder: Builder<TokioExecutor>,
+    options: ServerOptions,
+}
+
+impl Server {
+    /// Creates a server. `router` is the node's anonymous handle, and `shutdown` ends open streams.
+    pub fn new(
+        router: Frontend,
+        hooks: Hooks,
+        options: ServerOptions,
+        shutdown: CancellationToken,
+    ) -> Server {
+        Server {
+            front: Front::new(router, hooks, &options, shutdown),
+            builder: builder(&options),
+            options,
+        }
+    }
+
+    /// Serves a connection until it ends. The first token of `ends` starts a graceful shutdown; a connection that has not sent
+    /// a request yet waits for the second token too.
+    ///
+    /// The future is boxed, so that the protocol is compiled in this crate and not in the caller's.
+    pub fn serve_connection(
+        &self,
+        stream: Stream,
+        peer: Peer,
+        ends: (CancellationToken, CancellationToken),
+    ) -> BoxFuture<'_, ()> {
+        let (front, builder, options) = (self.front.clone(), &self.builder, &self.options);
+        Box::pin(serve_connection(
+            stream, peer, front, builder, options, ends,
+        ))
+    }
+}
+
+fn builder(options: &ServerOptions) -> Builder<TokioExecutor> {
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(options.header_read_timeout);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(options.streams_max)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        // All calls of a client can time out during one pause of this node. By default h2 closes the connection after 20
+        // such resets, and after 1,024 stream errors in the connection's lifetime, such as late data for a refused call.
+        .max_pending_accept_reset_streams(options.streams_max as usize)
+        .max_local_error_reset_streams(options.streams_max as usize)
+        // The longest key, each byte of it escaped, twice: itself and in a cursor.
+        .max_header_list_size(wire::HEADERS_BYTES_MAX)
+        .keep_alive_interval(options.header_read_timeout);
+    builder
+}
+
+async fn serve_connection(
+    stream: Stream,
+    peer: Peer,
+    front: Arc<Front>,
+    builder: &Builder<TokioExecutor>,
+    options: &ServerOptions,
+    (shutdown, grace_ended): (CancellationToken, CancellationToken),
+) {
+    let peer = Arc::new(peer);
+    let stream = TokioIo::new(Gathering::new(stream));
+    let calls = Calls::new();
+    let service = service_fn(|request: Request<Incoming>| {
+        let (front, peer, call) = (front.clone(), peer.clone(), calls.begin());
+        async move {
+            let is_old = request.version() < Version::HTTP_2;
+            // In a place of its own in memory: HTTP/2 moves what is around it several times before it begins.
+            let mut answer = Box::pin(front.answer(request, &peer)).await;
+            if is_old && front.is_leaving() {
+                // Said before the connection is closed, so that no request is on its way by then.
+                let headers = answer.headers_mut();
+                headers.insert(CONNECTION, HeaderValue::from_static("close"));
+            }
+            Ok::<_, Infallible>(answer.map(|body| Answering { body, _call: call }))
+        }
+    });
+    let mut connection = pin!(builder.serve_connection(stream, service));
+    let closing = async {
+        shutdown.cancelled().await;
+        if !calls.have_begun() {
+            grace_ended.cancelled().await;
+        }
+    };
+    let is_idle = tokio::select! {
+        biased;
+        ended = connection.as_mut() => return ended_with(ended),
+        () = closing => false,
+        () = calls.idle(options.header_read_timeout) => true,
+    };
+    connection.as_mut().graceful_shutdown();
+    // A large answer may still be on its way to a slow client: it isn't cut.
+    if is_idle && calls.have_begun() {
+        tokio::select! {
+            biased;
+            ended = connection.as_mut() => return ended_with(ended),
+            () = shutdown.cancelled() => {}
+        }
+    }
+    if timeout(options.shutdown_grace, connection).await.is_err() {
+        tracing::debug!("a client connection was cut");
+    }
+}
+
+fn ended_with(ended: Result<(), Box<dyn std::error::Error + Send + Sync>>) {
+    if let Err(error) = ended {
+        tracing::debug!(%error, "a client connection ended");
+    }
+}

@@ -1,0 +1,68 @@
+//! The parts of a node that the HTTP server calls but does not depend on.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use caucus_access::Frontend;
+use futures::future::BoxFuture;
+use http::request::Parts;
+use http::{Request, Response};
+use hyper::body::Incoming;
+
+use super::reply::Answer;
+use super::traces::Traces;
+use super::{Backups, Problem};
+
+/// Gives what `/metrics` answers.
+pub type MetricsText = Arc<dyn Fn() -> String + Send + Sync>;
+
+/// The node's callbacks.
+pub struct Hooks {
+    /// The other services of the client port.
+    pub mounts: Box<dyn Mounts>,
+    /// Renders the node's metrics.
+    pub metrics_text: MetricsText,
+    /// Receives the traces of finished requests.
+    pub traces: Traces,
+    /// Lists the scheduled backups; `None` if the cluster makes none.
+    pub backups: Option<Backups>,
+}
+
+/// A service that shares the client port with the native API.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mounted {
+    /// The gRPC services of the etcd API.
+    Grpc,
+    /// The JSON gateway and the probes of the etcd API.
+    Gateway,
+    /// The web console.
+    Console,
+}
+
+/// The handlers of the [`Mounted`] services.
+///
+/// The server authenticates, traces and measures their requests. `visitor` is the handle of the request's principal, or `None`
+/// if authentication and auditing are both disabled.
+pub trait Mounts: Send + Sync {
+    /// The service that a request is for; `None` selects the native API. Paths below `/v1/kv/` are never offered.
+    fn select(&self, parts: &Parts) -> Option<Mounted>;
+
+    /// Answers a gRPC call.
+    fn grpc(
+        &self,
+        request: Request<Incoming>,
+        visitor: Option<&Frontend>,
+    ) -> BoxFuture<'_, Response<Body>>;
+
+    /// Answers a gateway request. `limit` is its timeout, unless the request waits for a lock or an election.
+    fn json<'a>(
+        &'a self,
+        request: Request<Incoming>,
+        visitor: Option<&'a Frontend>,
+        limit: Duration,
+    ) -> BoxFuture<'a, Response<Body>>;
+
+    /// Answers a request for a file of the console.
+    fn console(&self, parts: &Parts) -> Result<Answer, Problem>;
+}

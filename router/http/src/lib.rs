@@ -1,0 +1,59 @@
+//! The native API over HTTP/1.1 and HTTP/2 on one socket.
+//!
+//! ```text
+//!  serve ─▶ connection ─▶ Front ─┬─ /v1/kv, /v1/kv/{key}, /v1/batch, … ─▶ handlers, called directly
+//!                                ├─ gRPC, /v3/… ─▶ etcd's API
+//!                                └─ all else ─▶ axum
+//! ```
+//!
+//! What clients call all the time is called directly: no boxed layers, one buffer for the answer.
+//! Answers are JSON; errors are RFC 9457 problems ([`Problem`]). A request that is refused leaves its
+//! connection usable: its body is read to the end, up to a limit.
+
+mod accounts;
+mod backup;
+mod batch;
+mod body;
+mod call;
+mod change;
+mod compact;
+mod condition;
+mod connection;
+mod explain;
+mod frames;
+mod front;
+mod gathering;
+mod history;
+mod hooks;
+mod idempotency;
+mod idle;
+mod json;
+mod key;
+mod kv;
+mod lease;
+mod listing;
+mod media;
+mod metrics;
+mod openapi;
+mod operator;
+mod params;
+mod payload;
+mod probes;
+mod problem;
+mod quotas;
+mod recipes;
+pub mod reply;
+mod sites;
+mod stream;
+pub mod traces;
+mod txn;
+mod value;
+mod watch;
+mod wire;
+
+pub use backup::Backups;
+pub use connection::{Server, ServerOptions};
+pub use hooks::{Hooks, MetricsText, Mounted, Mounts};
+pub use problem::{Code, Problem};
+
+pub use self::metrics::describe as describe_metrics;

@@ -1,0 +1,344 @@
+//! One operation: a method of a path, what it takes, and what it answers.
+
+use std::collections::BTreeMap;
+
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde_json::{Map, Value, json};
+
+use super::schema::{either, fields, refer, text};
+use super::words;
+use crate::media;
+use crate::problem::Code;
+use crate::stream::NDJSON;
+
+/// Of any route that reads its parameters.
+const OF_ALL: &[Code] = &[
+    Code::BadPercentEncoding,
+    Code::BadQueryValue,
+    Code::Busy,
+    Code::InvalidRequest,
+    Code::Unavailable,
+    Code::UnknownQueryParameter,
+];
+const OF_BODIES: &[Code] = &[Code::BodyIncomplete, Code::BodyTimeout, Code::BodyTooLarge];
+const OF_WRITES: &[Code] = &[Code::Conflict, Code::Expired, Code::NoSpace];
+const OF_KEYS: &[Code] = &[Code::BadUtf8Key, Code::KeyEmpty, Code::KeyTooLong];
+
+/// The body of a request.
+enum Takes {
+    Nothing,
+    /// JSON of a type.
+    Json(fn(&mut SchemaGenerator) -> Schema),
+    /// A value with its media type.
+    Value,
+}
+
+/// See the module.
+pub(crate) struct Operation {
+    pub(super) method: &'static str,
+    pub(super) path: &'static str,
+    pub(super) id: &'static str,
+    summary: &'static str,
+    more: &'static str,
+    params: Vec<Value>,
+    takes: Takes,
+    example: Value,
+    answers: BTreeMap<String, Value>,
+    codes: Vec<Code>,
+    pub(super) named: Vec<Value>,
+}
+
+/// A read. `id` is what clients call it.
+pub(crate) fn get(id: &'static str, path: &'static str, summary: &'static str) -> Operation {
+    Operation::new("get", id, path, summary)
+}
+
+pub(crate) fn put(id: &'static str, path: &'static str, summary: &'static str) -> Operation {
+    Operation::new("put", id, path, summary).fails(OF_WRITES)
+}
+
+pub(crate) fn post(id: &'static str, path: &'static str, summary: &'static str) -> Operation {
+    Operation::new("post", id, path, summary).fails(OF_WRITES)
+}
+
+pub(crate) fn delete(id: &'static str, path: &'static str, summary: &'static str) -> Operation {
+    Operation::new("delete", id, path, summary).fails(OF_WRITES)
+}
+
+impl Operation {
+    fn new(
+        method: &'static str,
+        id: &'static str,
+        path: &'static str,
+        summary: &'static str,
+    ) -> Operation {
+        let mut operation = Operation {
+            method,
+            path,
+            id,
+            summary,
+            more: "",
+            params: Vec::new(),
+            takes: Takes::Nothing,
+            example: Value::Null,
+            answers: BTreeMap::new(),
+            codes: OF_ALL.to_vec(),
+            named: Vec::new(),
+        };
+        for name in path.split('{').skip(1) {
+            let name = name.split('}').next().unwrap_or_default();
+            let (schema, said, example) = words::segment(name);
+            operation.params.push(json!({
+                "name": name,
+                "in": "path",
+                "required": true,
+                "schema": schema,
+                "description": said,
+                "example": example,
+            }));
+            operation.codes.extend(match name {
+                "key" => OF_KEYS,
+                "file" | "group" | "lease" | "node" | "path" | "vnode" => &[],
+                _ => &[Code::BadName],
+            });
+        }
+        operation
+    }
+
+    /// More than the summary says.
+    pub(crate) fn more(mut self, more: &'static str) -> Operation {
+        self.more = more;
+        self
+    }
+
+    /// The parameters that the handler allows; of several handlers one after the other.
+    pub(crate) fn query(mut self, allowed: &[&'static str]) -> Operation {
+        for name in allowed {
+            if self.params.iter().any(|param| param["name"] == *name) {
+                continue;
+            }
+            let (schema, said) = words::param(name).unwrap_or((json!({}), ""));
+            let mut param =
+                json!({ "name": name, "in": "query", "schema": schema, "description": said });
+            // A switch may stand without a value.
+            if param["schema"]["type"] == "boolean" {
+                param["allowEmptyValue"] = true.into();
+            }
+            self.params.push(param);
+            if *name == "timeout" {
+                self.codes.push(Code::Deadline);
+            }
+        }
+        self
+    }
+
+    /// Parameters that turn the answer into one of another kind are spoken of in words: an operation has one type.
+    pub(crate) fn without(mut self, names: &[&str]) -> Operation {
+        self.params
+            .retain(|param| !names.iter().any(|name| param["name"] == *name));
+        self
+    }
+
+    /// A parameter that means something else here than elsewhere.
+    pub(crate) fn param(mut self, name: &str, schema: Value, said: &str) -> Operation {
+        let found = self.params.iter_mut().find(|param| param["name"] == name);
+        if let Some(param) = found {
+            param["schema"] = schema;
+            param["description"] = said.into();
+        }
+        self
+    }
+
+    /// A parameter that must be there.
+    pub(crate) fn needs(mut self, name: &str) -> Operation {
+        let found = self.params.iter_mut().find(|param| param["name"] == name);
+        if let Some(param) = found {
+            param["required"] = true.into();
+        }
+        self
+    }
+
+    fn header(mut self, name: &str, said: &str) -> Operation {
+        self.params
+            .push(json!({ "name": name, "in": "header", "schema": text(), "description": said }));
+        self
+    }
+
+    /// `If-Match` and `If-None-Match`.
+    pub(crate) fn conditional(mut self) -> Operation {
+        if self.method == "get" {
+            let unchanged = json!({ "description": "it is as `If-None-Match` says" });
+            self.answers.insert("304".to_owned(), unchanged);
+        }
+        self.header("If-Match", "`*`, or the `ETag`s of which it must have one")
+            .header("If-None-Match", "`*`, or `ETag`s that it must not have")
+            .fails(&[Code::ConditionFailed, Code::MalformedIfMatch])
+    }
+
+    /// `Idempotency-Key`.
+    pub(crate) fn named(self) -> Operation {
+        let said = "a name of this request, by which it is executed once, however often it is sent";
+        self.header("Idempotency-Key", said)
+            .fails(&[Code::IdempotencyKeyReused])
+    }
+
+    /// A stream that goes on after what `Last-Event-ID` names.
+    pub(crate) fn resumed(self) -> Operation {
+        self.header("Last-Event-ID", "the id of the last message that was read")
+    }
+
+    /// The type that reads the body.
+    pub(crate) fn takes<T: JsonSchema>(mut self) -> Operation {
+        self.takes = Takes::Json(SchemaGenerator::subschema_for::<T>);
+        self.fails(OF_BODIES).fails(&[Code::MalformedJson])
+    }
+
+    /// A body that does something.
+    pub(crate) fn example(mut self, example: Value) -> Operation {
+        self.example = example;
+        self
+    }
+
+    /// Any body, with its media type.
+    pub(crate) fn takes_value(mut self) -> Operation {
+        self.takes = Takes::Value;
+        self.fails(OF_BODIES).fails(&[
+            Code::BadContentType,
+            Code::MalformedJson,
+            Code::ValueTooLarge,
+        ])
+    }
+
+    /// An answer in JSON.
+    pub(crate) fn gives(self, status: u16, schema: impl Into<Value>) -> Operation {
+        self.answers_with(status, "application/json", schema)
+    }
+
+    /// An answer of another media type. Of what comes in many pieces, such as lines, the schema is that of one.
+    pub(crate) fn answers_with(
+        mut self,
+        status: u16,
+        media_type: &str,
+        schema: impl Into<Value>,
+    ) -> Operation {
+        let answer = self.answers.entry(status.to_string()).or_insert_with(
+            || json!({ "description": if status < 300 { "done" } else { "not now" } }),
+        );
+        answer["content"][media_type]["schema"] = schema.into();
+        self
+    }
+
+    /// Schemas that the answer only refers to, as one does that has itself inside.
+    pub(crate) fn also(mut self, named: impl IntoIterator<Item = Value>) -> Operation {
+        self.named.extend(named);
+        self
+    }
+
+    /// An answer without a body.
+    pub(crate) fn done(mut self) -> Operation {
+        let done = json!({ "description": "done" });
+        self.answers.insert("204".to_owned(), done);
+        self
+    }
+
+    /// An answer that goes on, as server-sent events and as lines of JSON, each one of these messages. All streams have the
+    /// last message in common, and a sign of life.
+    pub(crate) fn streams(self, messages: impl IntoIterator<Item = Value>) -> Operation {
+        let mut messages: Vec<Value> = messages.into_iter().collect();
+        messages.push(refer("End"));
+        let data = either(messages.clone());
+        let data = json!({
+            "type": "string",
+            "contentMediaType": "application/json",
+            "contentSchema": data,
+        });
+        let event = fields().texts("id? event").has("data", data);
+        messages.push(refer("Alive"));
+        self.answers_with(200, "text/event-stream", event)
+            .answers_with(200, NDJSON, either(messages))
+            .fails(&[Code::Compacted, Code::FutureRevision])
+    }
+
+    /// What else can go wrong.
+    pub(crate) fn fails(mut self, codes: &[Code]) -> Operation {
+        self.codes.extend(codes);
+        self
+    }
+
+    /// It reads no parameters, and always answers.
+    pub(crate) fn plain(mut self) -> Operation {
+        self.codes.clear();
+        self
+    }
+
+    /// As the document has it.
+    pub(super) fn write(self, tag: &str, generator: &mut SchemaGenerator) -> Value {
+        let mut operation = json!({
+            "operationId": self.id,
+            "tags": [tag],
+            "summary": self.summary,
+            "parameters": self.params,
+            "responses": responses(self.answers, self.codes),
+        });
+        if !self.more.is_empty() {
+            operation["description"] = self.more.into();
+        }
+        match self.takes {
+            Takes::Nothing => {}
+            Takes::Json(schema) => {
+                let schema = schema(generator);
+                let is_needed = has_required(&schema, generator.definitions());
+                operation["requestBody"] = json!({
+                    "required": is_needed,
+                    "content": { "application/json": { "schema": schema } },
+                });
+                if !self.example.is_null() {
+                    let body = &mut operation["requestBody"]["content"]["application/json"];
+                    body["example"] = self.example;
+                }
+            }
+            Takes::Value => operation["requestBody"] = any_value(),
+        }
+        operation
+    }
+}
+
+/// Whether a body must have a field: else it may be missing too.
+fn has_required(schema: &Schema, definitions: &Map<String, Value>) -> bool {
+    let named = schema.get("$ref").and_then(Value::as_str);
+    let named = named.and_then(|path| definitions.get(path.rsplit('/').next()?));
+    let schema = named.unwrap_or(schema.as_value());
+    schema.get("required").is_some()
+}
+
+fn any_value() -> Value {
+    json!({
+        "required": true,
+        "content": {
+            media::JSON: { "schema": {} },
+            media::TEXT: { "schema": text() },
+            media::INTEGER: { "schema": { "type": "string", "pattern": "^-?[0-9]{1,18}$" } },
+            media::BYTES: { "schema": { "type": "string", "format": "binary" } },
+        },
+    })
+}
+
+/// The answers, with a problem for each status that the codes have.
+fn responses(mut answers: BTreeMap<String, Value>, mut codes: Vec<Code>) -> Value {
+    codes.sort_by_key(|code| code.name());
+    codes.dedup();
+    let mut by_status: BTreeMap<u16, Vec<Code>> = BTreeMap::new();
+    for code in codes {
+        let status = code.status().as_u16();
+        by_status.entry(status).or_default().push(code);
+    }
+    for (status, codes) in by_status {
+        let names = codes.iter().map(|code| format!("`{}`", code.name()));
+        let problem = json!({
+            "description": names.collect::<Vec<_>>().join(", "),
+            "content": { "application/problem+json": { "schema": refer("Problem") } },
+        });
+        answers.insert(status.to_string(), problem);
+    }
+    json!(answers)
+}

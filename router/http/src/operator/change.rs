@@ -1,0 +1,394 @@
+//! Whatever an operator changes.
+//!
+//! | route | |
+//! |---|---|
+//! | `POST /v1/cluster/upgrade` | raises the format level |
+//! | `POST /v1/groups/{g}/transfer-leader` | hands its lead to another node |
+//! | `POST /v1/groups/{g}/move-replica` | puts one of its replicas on another node |
+//! | `POST /v1/nodes/{n}/drain`, `/add` | takes all replicas off a node; lets it have some again |
+//! | `POST /v1/nodes/{n}/replace` | the same, and another one gets them |
+//! | `DELETE /v1/nodes/{n}?dead` | forgets a node |
+//! | `POST /v1/vnodes/move` | gives vnodes to another group |
+//! | `POST /v1/groups`, `DELETE /v1/groups/{g}?undo` | adds groups; takes all vnodes off one |
+//! | `POST /v1/rebalance/pause`, `/resume` | lets no vnodes move by themselves, or go on |
+//! | `POST /v1/rebalance/abort` | the same as a pause, and takes back what has begun to move |
+//! | `PUT`, `DELETE /v1/routes` | see `routes` |
+//! | `POST /v1/rebalance/apply` | lets vnodes move as a plan has it, or as one that is made now |
+
+use caucus_access::{Asks, Frontend};
+use caucus_accounts::Duty;
+use caucus_api::placement::leaving_node::Change;
+use caucus_api::placement::operate::Operation;
+use caucus_api::placement::{
+    Abort, EmptyGroup, LeavingNode, MoveReplica, MoveVnodes, Operated, Plan, PlannedMove, Upgrade,
+};
+use caucus_ring::{ClusterMap, GroupId};
+use caucus_router::PlacementError;
+use http::request::Parts;
+use http::{Method, StatusCode};
+use serde_json::json;
+use tokio::time::Instant;
+
+use super::{any_group, lead, missing, number_of, ring, routes, seen};
+use crate::body;
+use crate::call::TIMEOUT;
+use crate::openapi::{self, decimal, fields, list, number};
+use crate::params::Params;
+use crate::payload::Payload;
+use crate::problem::{Code, Problem};
+use crate::reply::{self, Answer};
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "ReplicaMove")]
+struct Move {
+    /// The node that has a replica; without it the group gets one more.
+    from: Option<u32>,
+    /// The node that gets it; without it the group has one less.
+    to: Option<u32>,
+}
+
+impl Move {
+    fn of(self, group: u32) -> Result<Operation, Problem> {
+        match (self.from, self.to) {
+            (None, None) => Err(Problem::new(
+                Code::InvalidRequest,
+                "name the node that loses a replica, `from`, the one that gets it, `to`, or both",
+            )),
+            (Some(0), _) | (_, Some(0)) => {
+                Err(Problem::new(Code::InvalidRequest, "nodes begin at 1"))
+            }
+            (from, to) => Ok(Operation::MoveReplica(MoveReplica {
+                group,
+                from: from.unwrap_or(0),
+                to: to.unwrap_or(0),
+            })),
+        }
+    }
+}
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "NodeReplace")]
+struct Replace {
+    /// The node that takes the other one's place.
+    with: u32,
+}
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "VnodesMove")]
+struct Vnodes {
+    vnodes: Vec<u32>,
+    /// The group that gets them.
+    to: u32,
+}
+
+/// As `GET /v1/rebalance/plan` gives it; what else stands there is for people.
+#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
+#[schemars(rename = "PlanToApply")]
+struct Planned {
+    #[serde(default)]
+    epoch: u64,
+    #[serde(default)]
+    steps: Vec<PlannedStep>,
+}
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[schemars(rename = "PlanStep")]
+struct PlannedStep {
+    from: u32,
+    to: u32,
+    vnodes: Vec<u32>,
+}
+
+impl Planned {
+    fn plan(self) -> Result<Plan, Problem> {
+        let steps = self.steps.into_iter();
+        let moves = steps.map(|step| PlannedMove {
+            from: step.from,
+            to: step.to,
+            vnodes: step.vnodes,
+        });
+        let moves: Vec<PlannedMove> = moves.collect();
+        match self.epoch == 0 && !moves.is_empty() {
+            true => Err(Problem::new(
+                Code::InvalidRequest,
+                "a plan with steps has the `epoch` that it was made for",
+            )),
+            false => Ok(Plan {
+                epoch: self.epoch,
+                moves,
+            }),
+        }
+    }
+}
+
+#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "GroupsAdd")]
+struct Groups {
+    /// Without it, one.
+    count: Option<u32>,
+}
+
+const NODE_PARAMS: &[&str] = &["timeout", "dead"];
+const GROUP_PARAMS: &[&str] = &["timeout", "undo"];
+
+/// All refusals that an operation may meet: the placement leader names them.
+const REFUSALS: &[Code] = &[
+    Code::MixedVersions,
+    Code::NodeNotFound,
+    Code::GroupNotFound,
+    Code::VnodeNotFound,
+    Code::LastGroup,
+    Code::TooFewNodes,
+    Code::NodeInUse,
+    Code::NodeAlive,
+    Code::InProgress,
+    Code::ReplicaBehind,
+    Code::ReplicaExists,
+    Code::StalePlan,
+    Code::Paused,
+    Code::OtherVersion,
+    Code::InvalidRequest,
+    Code::Unavailable,
+    Code::BadTarget,
+];
+
+/// A step of a plan, as [`ring::steps`] writes it.
+pub(super) fn step() -> serde_json::Value {
+    let step = fields().numbers("from to").has("arc_share", decimal());
+    step.has("vnodes", list(number())).named("Step")
+}
+
+pub(super) fn operations() -> Vec<openapi::Operation> {
+    let operations = of_nodes().into_iter().chain(of_groups());
+    let done = || fields().numbers("level change?").named("Operated");
+    let operations = operations
+        .chain(of_rebalancing())
+        .map(|it| it.gives(200, done()).gives(202, done()));
+    let (apply, transfer) = ("/v1/rebalance/apply", "/v1/groups/{group}/transfer-leader");
+    let applied = fields().numbers("level epoch").list("steps", step());
+    let applied = applied.named("Applied");
+    let operations = operations.chain([
+        openapi::post("apply_plan", apply, "Lets vnodes move as a plan has it")
+            .takes::<Planned>()
+            .gives(200, applied.clone())
+            .gives(202, applied),
+        openapi::post("transfer_leader", transfer, "Hands a lead to another node")
+            .takes::<lead::Transfer>()
+            .gives(200, fields().numbers("group leader")),
+    ]);
+    operations
+        .map(|it| it.query(TIMEOUT).fails(REFUSALS))
+        .collect()
+}
+
+fn of_nodes() -> [openapi::Operation; 4] {
+    const NODE: &str = "/v1/nodes/{node}";
+    let (drain, add) = ("/v1/nodes/{node}/drain", "/v1/nodes/{node}/add");
+    let replace = "/v1/nodes/{node}/replace";
+    [
+        openapi::post("drain_node", drain, "Takes all replicas off a node"),
+        openapi::post("add_node", add, "Lets a node have replicas again"),
+        openapi::post("replace_node", replace, "Another node gets what it has").takes::<Replace>(),
+        openapi::delete("remove_node", NODE, "Forgets a node").query(NODE_PARAMS),
+    ]
+}
+
+fn of_groups() -> [openapi::Operation; 4] {
+    const GROUP: &str = "/v1/groups/{group}";
+    let (replica, vnodes) = ("/v1/groups/{group}/move-replica", "/v1/vnodes/move");
+    [
+        openapi::post("add_groups", "/v1/groups", "Adds groups").takes::<Groups>(),
+        openapi::delete("remove_group", GROUP, "Others get all that it has").query(GROUP_PARAMS),
+        openapi::post("move_replica", replica, "Puts a replica on another node").takes::<Move>(),
+        openapi::post("move_vnodes", vnodes, "Gives vnodes to another group").takes::<Vnodes>(),
+    ]
+}
+
+fn of_rebalancing() -> [openapi::Operation; 4] {
+    let (upgrade, pause) = ("/v1/cluster/upgrade", "/v1/rebalance/pause");
+    let (resume, abort) = ("/v1/rebalance/resume", "/v1/rebalance/abort");
+    [
+        openapi::post("upgrade", upgrade, "Uses what is new in a release"),
+        openapi::post("pause", pause, "Lets nothing move by itself"),
+        openapi::post("resume", resume, "Lets it move again"),
+        openapi::post("abort", abort, "Pauses, and takes back what has begun"),
+    ]
+}
+
+/// The method of a change, and all that the route has.
+fn methods(words: &[&str]) -> Option<(Method, &'static str)> {
+    Some(match words {
+        ["groups"] => (Method::POST, "GET, POST"),
+        ["nodes" | "groups", _] => (Method::DELETE, "GET, DELETE"),
+        ["cluster", "upgrade"]
+        | ["groups", _, "transfer-leader" | "move-replica"]
+        | ["nodes", _, "drain" | "add" | "replace"]
+        | ["vnodes", "move"]
+        | ["rebalance", "pause" | "resume" | "abort" | "apply"] => (Method::POST, "POST"),
+        _ => return None,
+    })
+}
+
+/// Whether a request is for one of these: it reads nothing, or asks to read what can only be done.
+pub(crate) fn is_asked_for(parts: &Parts) -> bool {
+    let words: Vec<&str> = parts.uri.path().split('/').skip(2).collect();
+    let is_read = [Method::GET, Method::HEAD].contains(&parts.method);
+    !is_read || matches!(methods(&words), Some((_, "POST")))
+}
+
+/// Answers when it is done, or has begun.
+pub(crate) async fn handle(
+    router: &Frontend,
+    parts: &Parts,
+    payload: &mut Payload,
+) -> Result<Answer, Problem> {
+    let until = Instant::now() + router.options().timeout;
+    let asks = Asks::Duty(Duty::Rebalance);
+    router.allow(asks, until).await?;
+    let words: Vec<&str> = parts.uri.path().split('/').skip(2).collect();
+    if words == ["routes"] {
+        return routes::change(router, parts, payload).await;
+    }
+    let (method, allowed) = methods(&words).ok_or_else(|| Problem::method_not_allowed("GET"))?;
+    if parts.method != method {
+        return Err(Problem::method_not_allowed(allowed));
+    }
+    let known: &[&str] = match words[..] {
+        ["nodes", _] => NODE_PARAMS,
+        ["groups", _] => GROUP_PARAMS,
+        _ => TIMEOUT,
+    };
+    let params = Params::parse(parts.uri.query(), known)?;
+    let deadline = Instant::now() + params.timeout(parts, router.options())?;
+    let map = router.map().ok_or_else(seen::no_map)?;
+    if let ["groups", group, "transfer-leader"] = words[..] {
+        let group = any_group(&map, group)?;
+        return lead::transfer(router, group, payload, deadline).await;
+    }
+    let operation = operation(&words, &map, &params, payload).await?;
+    let is_plan = matches!(operation, Operation::Plan(_));
+    let operated = router.operate(operation, deadline).await;
+    match is_plan {
+        true => taken(&map, &done(operated)?),
+        false => described(operated),
+    }
+}
+
+async fn operation(
+    words: &[&str],
+    map: &ClusterMap,
+    params: &Params<'_>,
+    payload: &mut Payload,
+) -> Result<Operation, Problem> {
+    let node = |named: &str, change, heir| {
+        let number = named.parse().ok();
+        let known = number.filter(|number| map.nodes().iter().any(|node| node.id.0 == *number));
+        // One that was removed is none any more, and that is what was wanted.
+        let node = match change {
+            Change::Remove => number,
+            _ => known,
+        };
+        let node = node.ok_or_else(|| missing(Code::NodeNotFound, "node", named))?;
+        Ok::<_, Problem>(Operation::Node(LeavingNode {
+            node,
+            change: change.into(),
+            is_dead: params.flag("dead")?,
+            heir,
+        }))
+    };
+    Ok(match words {
+        ["groups", group, "move-replica"] => {
+            let group = any_group(map, group)?;
+            let body = payload.read().await?;
+            body::parse::<Move>(&body)?.of(group)?
+        }
+        ["nodes", named, "replace"] => {
+            let body = payload.read().await?;
+            let Replace { with } = body::parse(&body)?;
+            node(named, Change::Replace, with)?
+        }
+        ["nodes", named, "drain"] => node(named, Change::Drain, 0)?,
+        ["nodes", named, "add"] => node(named, Change::Add, 0)?,
+        ["nodes", named] => node(named, Change::Remove, 0)?,
+        ["vnodes", "move"] => {
+            let body = payload.read().await?;
+            let Vnodes { vnodes, to } = body::parse(&body)?;
+            Operation::MoveVnodes(MoveVnodes { vnodes, to })
+        }
+        ["groups"] => {
+            let body = payload.read().await?;
+            let asked = match body.is_empty() {
+                true => Groups::default(),
+                false => body::parse(&body)?,
+            };
+            Operation::AddGroups(asked.count.unwrap_or(1))
+        }
+        ["groups", named] => {
+            let undo = params.flag("undo")?;
+            // One that is gone is none any more, and that is what was wanted.
+            let gone = named.parse().ok();
+            let gone = gone.filter(|group| !undo && map.is_gone(GroupId(*group)));
+            let group = gone.map_or_else(|| number_of(map, named), Ok)?;
+            Operation::EmptyGroup(EmptyGroup { group, undo })
+        }
+        ["rebalance", "abort"] => Operation::Abort(Abort {}),
+        ["rebalance", "apply"] => {
+            let body = payload.read().await?;
+            Operation::Plan(body::parse_any::<Planned>(&body)?.plan()?)
+        }
+        ["rebalance", verb] => Operation::Pause(*verb == "pause"),
+        _ => Operation::Upgrade(Upgrade {}),
+    })
+}
+
+fn described(operated: Result<Operated, PlacementError>) -> Result<Answer, Problem> {
+    let operated = done(operated)?;
+    let status = match operated.change {
+        0 => StatusCode::OK,
+        _ => StatusCode::ACCEPTED,
+    };
+    Ok(reply::object(status, |object| {
+        object.number("level", operated.level.into());
+        if operated.change != 0 {
+            object.number("change", operated.change);
+        }
+    }))
+}
+
+/// The plan that is being carried out from now on.
+fn taken(map: &ClusterMap, operated: &Operated) -> Result<Answer, Problem> {
+    let status = match operated.planned.is_empty() {
+        true => StatusCode::OK,
+        false => StatusCode::ACCEPTED,
+    };
+    let steps = ring::steps(map, &operated.planned);
+    let body = json!({ "level": operated.level, "epoch": operated.epoch, "steps": steps });
+    Ok(reply::json(status, body.to_string().into_bytes()))
+}
+
+/// What was not refused.
+pub(super) fn done(operated: Result<Operated, PlacementError>) -> Result<Operated, Problem> {
+    let operated = operated.map_err(|error| match error {
+        PlacementError::Invalid(_) => Problem::new(
+            Code::MixedVersions,
+            "the leader of the placement group has an older release, which doesn't know this",
+        ),
+        PlacementError::Refused(why) => Problem::new(Code::BadTarget, why),
+        error => Problem::new(Code::Unavailable, error.to_string()),
+    })?;
+    if !operated.refusal.is_empty() {
+        return Err(Problem::new(code(&operated.refusal), operated.detail));
+    }
+    Ok(operated)
+}
+
+/// Words that a newer release may say mean no more here than that it was refused.
+fn code(refusal: &str) -> Code {
+    let mut known = REFUSALS.iter().copied();
+    let found = known.find(|code| code.name() == refusal);
+    found.unwrap_or(Code::BadTarget)
+}

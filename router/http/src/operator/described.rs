@@ -1,0 +1,218 @@
+//! The operations, as the API's description has them.
+
+use serde_json::{Value, json};
+
+use super::{RING_PARAMS, VNODES_PARAMS, change, routes, top};
+use crate::openapi::{
+    Fields, Operation, decimal, either, fields, get, list, number, or_null, range, text, word,
+};
+use crate::problem::Code;
+
+pub(crate) fn operations() -> Vec<Operation> {
+    let mut operations = views();
+    operations.extend(of_rebalancing());
+    operations.extend(change::operations());
+    operations.extend(routes::operations());
+    operations
+}
+
+fn views() -> Vec<Operation> {
+    let (node, group) = (&[Code::NodeNotFound], &[Code::GroupNotFound]);
+    vec![
+        get(
+            "get_cluster",
+            "/v1/cluster",
+            "Everything, and what is wrong with it",
+        )
+        .gives(200, cluster()),
+        get("list_nodes", "/v1/nodes", "All nodes").gives(200, list(of_node().named("Node"))),
+        get("get_node", "/v1/nodes/{node}", "A node with its replicas")
+            .gives(200, node_with_groups())
+            .fails(node),
+        get(
+            "get_safe_to_stop",
+            "/v1/nodes/{node}/safe-to-stop",
+            "Whether every group keeps a quorum without a node",
+        )
+        .gives(
+            200,
+            fields()
+                .numbers("node")
+                .booleans("safe")
+                .list("reasons", text())
+                .named("SafeToStop"),
+        )
+        .fails(node),
+        get("list_groups", "/v1/groups", "All data groups").gives(200, list(of_group())),
+        get(
+            "get_group",
+            "/v1/groups/{group}",
+            "A group; 0 is the placement group",
+        )
+        .gives(200, of_group())
+        .fails(group),
+        get("list_vnodes", "/v1/vnodes", "The parts of the ring")
+            .query(VNODES_PARAMS)
+            .gives(200, list(of_vnode()))
+            .fails(group),
+        get("get_vnode", "/v1/vnodes/{vnode}", "A part of the ring")
+            .gives(200, of_vnode())
+            .fails(&[Code::VnodeNotFound]),
+        get(
+            "get_ring",
+            "/v1/ring",
+            "The shares of the groups, or the home of a key",
+        )
+        .query(RING_PARAMS)
+        .gives(200, either([ring(), home()]))
+        .fails(&[Code::KeyEmpty, Code::KeyTooLong]),
+        get("get_top", "/v1/top", "What is asked for most")
+            .query(top::PARAMS)
+            .param("by", word("group vnode directory key"), "what is counted")
+            .param("limit", range(1..=top::ROWS_MAX), "rows, 20 by default")
+            .gives(200, list(row())),
+    ]
+}
+
+fn cluster() -> Value {
+    let problem = fields()
+        .has("status", word("healthy degraded unavailable"))
+        .texts("kind problem advice");
+    let placement = fields().list("replicas", replica());
+    fields()
+        .has("status", word("healthy degraded unavailable"))
+        .list("problems", problem.named("ClusterProblem"))
+        .texts("cluster_id")
+        .numbers("epoch level vnodes")
+        .list("nodes", of_node().named("Node"))
+        .has("placement", placement)
+        .list("groups", of_group())
+        .named("Cluster")
+}
+
+fn of_node() -> Fields {
+    let state = word("up leaving draining silent suspect unknown");
+    fields()
+        .numbers("node replicas leads")
+        .has("state", state)
+        .has("suspect", or_null(json!({ "type": "boolean" })))
+        .has("silent_ms level disk_bytes free_bytes", or_null(number()))
+        .has("release", or_null(text()))
+        .texts("peer_address client_address zone")
+        .has("roles", fields().booleans("router shard placement"))
+        .booleans("in_placement")
+}
+
+fn node_with_groups() -> Value {
+    let replica = fields()
+        .numbers("group replica")
+        .booleans("leads")
+        .has("behind", or_null(number()))
+        .has("stopped", or_null(text()));
+    let groups = list(replica.named("ReplicaOfNode"));
+    of_node().has("groups", groups).named("NodeWithReplicas")
+}
+
+fn replica() -> Value {
+    let replica = fields().numbers("replica node");
+    replica
+        .has("role", word("voter learner"))
+        .has("peer_address client_address stopped?", or_null(text()))
+        .has("behind?", or_null(number()))
+        .named("Replica")
+}
+
+fn of_group() -> Value {
+    let change = fields().numbers("change");
+    let change = change.has("joins leaves", or_null(number()));
+    fields()
+        .numbers("group vnodes")
+        .has("change", or_null(change.named("ReplicaChange")))
+        .has("state", word("bootstrapping active"))
+        .has("leader", or_null(number()))
+        .has("arc_share", decimal())
+        .list("replicas", replica())
+        .named("Group")
+}
+
+fn of_vnode() -> Value {
+    fields()
+        .numbers("vnode group")
+        .has("arc_share", decimal())
+        .has("bytes", or_null(number()))
+        .has("reads_per_s writes_per_s", or_null(decimal()))
+        .named("Vnode")
+}
+
+fn share() -> Value {
+    let share = fields().numbers("group vnodes");
+    share.has("arc_share", decimal()).named("Share")
+}
+
+fn ring() -> Value {
+    let ring = fields().numbers("epoch vnodes");
+    ring.list("groups", share()).named("Ring")
+}
+
+fn home() -> Value {
+    let leader = fields().numbers("node");
+    let leader = leader.has("client_address", or_null(text()));
+    fields()
+        .key()
+        .texts("position routing_key? routing_key64?")
+        .numbers("vnode group epoch")
+        .has("leader", or_null(leader.named("LeadingNode")))
+        .has("replicas", or_null(list(replica())))
+        .named("Home")
+}
+
+/// With what is counted, each has other fields.
+fn row() -> Value {
+    fields()
+        .key()
+        .texts("directory? directory64?")
+        .has("vnode? group? bytes?", or_null(number()))
+        .has("arc_share? requests_per_s?", decimal())
+        .has("reads_per_s? writes_per_s?", or_null(decimal()))
+        .named("Busy")
+}
+
+fn of_rebalancing() -> Vec<Operation> {
+    let (plan, explain) = ("/v1/rebalance/plan", "/v1/rebalance/explain");
+    let moved = fields().numbers("change from to vnodes");
+    let moved = moved.has("state", word("copying cleaning"));
+    let rebalance = fields()
+        .numbers("epoch")
+        .booleans("paused")
+        .list("moves", moved.named("VnodeMove"))
+        .list("planned", fields().numbers("from to vnodes"))
+        .list("emptying", number())
+        .list("groups", share());
+    let planned = fields().numbers("group");
+    let planned = fields()
+        .numbers("epoch")
+        .has("waits_for", or_null(text()))
+        .list("replicas", fields().numbers("group from to"))
+        .list("steps", change::step())
+        .list("groups", planned.has("arc_share planned_share", decimal()));
+    let held = fields().texts("what why").has("remedy", or_null(text()));
+    let codes = &[Code::MixedVersions, Code::BadTarget];
+    vec![
+        get(
+            "get_rebalance",
+            "/v1/rebalance",
+            "Keys that go to other groups",
+        )
+        .gives(200, rebalance.named("Rebalance")),
+        get("get_plan", plan, "What is going to move")
+            .gives(200, planned.named("RebalancePlan"))
+            .fails(codes),
+        get(
+            "explain_rebalance",
+            explain,
+            "What isn't as it is meant to be, and why",
+        )
+        .gives(200, list(held.named("Held")))
+        .fails(codes),
+    ]
+}

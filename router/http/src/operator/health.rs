@@ -1,0 +1,70 @@
+//! The health model (`caucus_api::health`) over HTTP.
+
+use std::time::Duration;
+
+use axum::extract::{Path, State};
+use caucus_api::health::{Liveness, Problem, Status};
+use caucus_ring::NodeId;
+use http::Uri;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::seen::Seen;
+use super::{answer, missing};
+use crate::front::Cold;
+use crate::params::Params;
+use crate::problem::Code;
+use crate::reply::Answer;
+
+/// The interval at which `safe-to-stop` checks for new reports.
+const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Every node has reported or counts as silent by then, unless the placement leader keeps changing.
+const REPORT_WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// The fields `status` and `problems` of `GET /v1/cluster`.
+pub(super) fn status_and_problems(seen: &Seen) -> (&'static str, Value) {
+    let problems = seen.view().problems();
+    let describe = |found: &Problem| {
+        json!({
+            "status": found.status.name(),
+            "kind": found.kind.name(),
+            "problem": found.problem,
+            "advice": found.advice,
+        })
+    };
+    let described = problems.iter().map(describe).collect();
+    (Status::of(&problems).name(), described)
+}
+
+/// `GET /v1/nodes/{n}/safe-to-stop`. Only reports that arrive after the request count, so a node that was killed just before
+/// it is never taken for a live voter.
+pub(crate) async fn safe_to_stop(
+    State(cold): State<Cold>,
+    Path(node): Path<String>,
+    uri: Uri,
+) -> Answer {
+    answer(async {
+        Params::parse(uri.query(), &[])?;
+        let begun = Instant::now();
+        loop {
+            let waited = begun.elapsed();
+            let seen = Seen::look(&cold.router).await?;
+            let id = node.parse().map(NodeId).ok();
+            let id = id.filter(|id| seen.map.node(*id).is_some());
+            let id = id.ok_or_else(|| missing(Code::NodeNotFound, "node", &node))?;
+            let age_ms_max = waited.as_millis() as u64;
+            let reasons = seen.view().reasons_not_to_stop(id, age_ms_max);
+            let mut reports = seen.reported.iter().flat_map(|reported| &reported.nodes);
+            let is_final = reports.all(|report| match Liveness::of(report) {
+                Liveness::Reporting => report.silent_ms <= age_ms_max,
+                Liveness::Pending => false,
+                Liveness::Silent => true,
+            });
+            if reasons.is_empty() || is_final || waited >= REPORT_WAIT_MAX {
+                return Ok(json!({ "node": id.0, "safe": reasons.is_empty(), "reasons": reasons }));
+            }
+            sleep(REPORT_POLL_INTERVAL).await;
+        }
+    })
+    .await
+}

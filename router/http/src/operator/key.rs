@@ -1,0 +1,45 @@
+//! The home of a key.
+
+use bytes::Bytes;
+use caucus_access::Frontend;
+use caucus_access::json::name;
+use caucus_ring::{NodeId, hash};
+use serde_json::{Value, json};
+
+use super::seen::{no_map, replicas};
+use crate::key;
+use crate::params::Params;
+use crate::problem::{Code, Problem};
+
+/// The key that a parameter names, or another one in base64.
+pub(crate) fn named(params: &Params<'_>, text: &str, base64: &str) -> Result<Bytes, Problem> {
+    match (params.get(text), params.get(base64)) {
+        (Some(key), None) => key::checked(Bytes::copy_from_slice(key)),
+        (None, Some(encoded)) => key::from_base64(encoded),
+        (Some(_), Some(_)) | (None, None) => {
+            let why = format!("give one of `{text}` and `{base64}`");
+            Err(Problem::new(Code::KeyEmpty, why))
+        }
+    }
+}
+
+/// The vnode, the group and its replicas, of the key that the parameters name.
+pub(super) fn describe(router: &Frontend, params: &Params<'_>) -> Result<Value, Problem> {
+    let key = named(params, "key", "key64")?;
+    let map = router.map().ok_or_else(no_map)?;
+    let routing_key = map.routing_key(&key);
+    let (vnode, group) = map.locate(&key);
+    let leader = router.leader(group);
+    let address = |node: NodeId| map.node(node).map(|node| node.client_address.clone());
+    let mut described = json!({
+        "position": format!("{:016x}", hash::position(routing_key.as_bytes())),
+        "vnode": vnode.0,
+        "group": group.0,
+        "leader": leader.map(|node| json!({ "node": node.0, "client_address": address(node) })),
+        "replicas": map.group(group).map(|group| replicas(&map, group)),
+        "epoch": map.epoch().0,
+    });
+    name(&mut described, "key", &key);
+    name(&mut described, "routing_key", routing_key.as_bytes());
+    Ok(described)
+}

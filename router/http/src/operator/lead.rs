@@ -1,0 +1,95 @@
+//! Handing the lead of a group to another node: `POST /v1/groups/{g}/transfer-leader` with `{"to": N}` or without a body.
+
+use caucus_access::Frontend;
+use caucus_api::placement::TransferPlacement;
+use caucus_api::placement::operate::Operation;
+use caucus_api::shard::lead_transfer::Refusal;
+use caucus_api::shard::{LeadTransfer, TransferLead};
+use caucus_api::{Failure, ReplyBody, RequestBody};
+use caucus_ring::GroupId;
+use http::StatusCode;
+use tokio::time::Instant;
+
+use super::change;
+use crate::body;
+use crate::payload::Payload;
+use crate::problem::{Code, Problem};
+use crate::reply::{self, Answer};
+
+#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "LeadTransfer")]
+pub(super) struct Transfer {
+    /// The node; without it the best one.
+    to: Option<u32>,
+}
+
+/// Answers when another node leads, or the wanted one already did.
+pub(super) async fn transfer(
+    router: &Frontend,
+    group: u32,
+    payload: &mut Payload,
+    deadline: Instant,
+) -> Result<Answer, Problem> {
+    let body = payload.read().await?;
+    let asked = match body.is_empty() {
+        true => Transfer::default(),
+        false => body::parse(&body)?,
+    };
+    let to = asked.to.unwrap_or(0);
+    if asked.to == Some(0) {
+        return Err(Problem::new(Code::InvalidRequest, "nodes begin at 1"));
+    }
+    if group == GroupId::PLACEMENT.0 {
+        let asked = Operation::TransferLead(TransferPlacement { to });
+        let operated = change::done(router.operate(asked, deadline).await)?;
+        return Ok(leads(group, operated.leader));
+    }
+    let request = RequestBody::TransferLead(TransferLead { to });
+    let answered = router.ask_group(group, &request, deadline).await;
+    match answered.map(|reply| reply.body) {
+        Ok(Some(ReplyBody::LeadTransfer(told))) => described(group, to, told),
+        // It doesn't know the question.
+        Ok(_) | Err(Failure::Invalid(_)) => Err(Problem::new(
+            Code::Unavailable,
+            "the leading node has an older release, which hands no lead over",
+        )),
+        Err(failure) => Err(Problem::new(Code::Unavailable, failure.to_string())),
+    }
+}
+
+fn leads(group: u32, leader: u32) -> Answer {
+    reply::object(StatusCode::OK, |object| {
+        object.number("group", group.into());
+        object.number("leader", leader.into());
+    })
+}
+
+fn described(group: u32, to: u32, told: LeadTransfer) -> Result<Answer, Problem> {
+    let (code, detail) = match told.refusal() {
+        Refusal::None => {
+            return Ok(leads(group, told.leader));
+        }
+        Refusal::NoVoter if to == 0 => (
+            Code::BadTarget,
+            format!("group {group} has no other replica"),
+        ),
+        Refusal::NoVoter => (
+            Code::BadTarget,
+            format!("node {to} has no replica with a vote in group {group}"),
+        ),
+        Refusal::UnderWay => (
+            Code::InProgress,
+            format!("the lead of group {group} is being handed over"),
+        ),
+        Refusal::Behind => (
+            Code::ReplicaBehind,
+            format!("the replica of group {group} there lacks entries: try again when it has them"),
+        ),
+        Refusal::Untaken => (
+            Code::Unavailable,
+            format!("nobody leads group {group} yet: an election is under way"),
+        ),
+    };
+    Err(Problem::new(code, detail))
+}

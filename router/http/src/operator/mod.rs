@@ -1,0 +1,225 @@
+//! Views for operators. All of it is read from the cluster map, and from what nodes told the placement leader in the
+//! last second; what changes something is in `change`.
+//!
+//! | route | |
+//! |---|---|
+//! | `GET /v1/cluster` | everything, and what is wrong with it |
+//! | `GET /v1/nodes`, `/v1/nodes/{n}` | nodes; one with its replicas |
+//! | `GET /v1/nodes/{n}/safe-to-stop` | whether every group keeps a quorum without the node |
+//! | `GET /v1/groups`, `/v1/groups/{g}` | groups with their replicas; group 0 is the placement group |
+//! | `GET /v1/vnodes?group=`, `/v1/vnodes/{v}` | who owns which part of the ring |
+//! | `GET /v1/ring`, `?key=` | the ring's shares; where a key lives |
+//! | `GET /v1/routes` | which part of a key decides where it is |
+//! | `GET /v1/rebalance` | vnodes that are on their way between groups |
+//! | `GET /v1/rebalance/plan` | what is going to move by itself |
+//! | `GET /v1/rebalance/explain` | what isn't as it is meant to be, and why |
+//! | `GET /v1/top?by=&limit=` | what is asked for most |
+
+pub(super) mod change;
+mod described;
+mod health;
+mod key;
+mod lead;
+mod ring;
+mod routes;
+mod seen;
+mod top;
+
+pub(super) use self::described::operations;
+pub(super) use self::health::safe_to_stop;
+pub(super) use self::key::named;
+pub(super) use self::routes::routes;
+pub(super) use self::seen::no_map;
+pub(super) use self::top::top;
+
+use axum::extract::{Path, State};
+use caucus_api::placement::operate::Operation;
+use caucus_api::placement::{Explain, Forecast};
+use caucus_ring::ClusterMap;
+use http::{StatusCode, Uri};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use self::seen::Seen;
+use super::front::Cold;
+use super::params::Params;
+use super::problem::{Code, Problem};
+use super::reply::{self, Answer};
+
+const VNODES_PARAMS: &[&str] = &["group"];
+const RING_PARAMS: &[&str] = &["key", "key64"];
+
+/// `GET /v1/cluster`.
+pub(super) async fn cluster(State(cold): State<Cold>, uri: Uri) -> Answer {
+    answer(async {
+        Params::parse(uri.query(), &[])?;
+        let seen = Seen::look(&cold.router).await?;
+        let (status, problems) = health::status_and_problems(&seen);
+        let map = &seen.map;
+        Ok(json!({
+            "status": status,
+            "problems": problems,
+            "cluster_id": map.cluster_id().to_string(),
+            "epoch": map.epoch().0,
+            "level": map.under_way().level,
+            "vnodes": map.ring().vnodes(),
+            "nodes": seen.nodes(),
+            "placement": { "replicas": seen.replicas(map.placement()) },
+            "groups": seen.groups(),
+        }))
+    })
+    .await
+}
+
+/// `GET /v1/nodes`.
+pub(super) async fn nodes(State(cold): State<Cold>, uri: Uri) -> Answer {
+    answer(async {
+        Params::parse(uri.query(), &[])?;
+        Ok(Seen::look(&cold.router).await?.nodes().into())
+    })
+    .await
+}
+
+/// `GET /v1/nodes/{n}`.
+pub(super) async fn node(State(cold): State<Cold>, Path(node): Path<String>, uri: Uri) -> Answer {
+    answer(async {
+        Params::parse(uri.query(), &[])?;
+        let seen = Seen::look(&cold.router).await?;
+        let found = node.parse().ok().and_then(|number| seen.node(number));
+        found.ok_or_else(|| missing(Code::NodeNotFound, "node", &node))
+    })
+    .await
+}
+
+/// `GET /v1/groups`.
+pub(super) async fn groups(State(cold): State<Cold>, uri: Uri) -> Answer {
+    answer(async {
+        Params::parse(uri.query(), &[])?;
+        Ok(Seen::look(&cold.router).await?.groups().into())
+    })
+    .await
+}
+
+/// `GET /v1/groups/{g}`.
+pub(super) async fn group(State(cold): State<Cold>, Path(group): Path<String>, uri: Uri) -> Answer {
+    answer(async {
+        Params::parse(uri.query(), &[])?;
+        let seen = Seen::look(&cold.router).await?;
+        let found = group.parse().ok().and_then(|number| seen.group(number));
+        found.ok_or_else(|| missing(Code::GroupNotFound, "group", &group))
+    })
+    .await
+}
+
+/// `GET /v1/vnodes?group=`.
+pub(super) async fn vnodes(State(cold): State<Cold>, uri: Uri) -> Answer {
+    answer(async {
+        let params = Params::parse(uri.query(), VNODES_PARAMS)?;
+        let map = cold.router.map().ok_or_else(seen::no_map)?;
+        let group = params.text("group")?;
+        let wanted = group.map(|named| number_of(&map, named)).transpose()?;
+        let vnodes = map
+            .ring()
+            .iter()
+            .filter(|vnode| wanted.is_none_or(|group| map.owner(*vnode).0 == group));
+        let load = cold.router.load(Instant::now() + seen::REPORT_TIMEOUT);
+        Ok(ring::vnodes(&map, load.await.as_ref(), vnodes).into())
+    })
+    .await
+}
+
+/// `GET /v1/vnodes/{v}`.
+pub(super) async fn vnode(State(cold): State<Cold>, Path(vnode): Path<String>, uri: Uri) -> Answer {
+    answer(async {
+        Params::parse(uri.query(), &[])?;
+        let map = cold.router.map().ok_or_else(seen::no_map)?;
+        let number: Option<u32> = vnode.parse().ok();
+        let found = map
+            .ring()
+            .iter()
+            .find(|known| Some(known.0.into()) == number);
+        let found = found.ok_or_else(|| missing(Code::VnodeNotFound, "vnode", &vnode))?;
+        let load = cold.router.load(Instant::now() + seen::REPORT_TIMEOUT);
+        Ok(ring::vnodes(&map, load.await.as_ref(), std::iter::once(found)).swap_remove(0))
+    })
+    .await
+}
+
+/// `GET /v1/ring?key=`.
+pub(super) async fn ring(State(cold): State<Cold>, uri: Uri) -> Answer {
+    answer(async {
+        let params = Params::parse(uri.query(), RING_PARAMS)?;
+        match (params.get("key"), params.get("key64")) {
+            (None, None) => {
+                let map = cold.router.map().ok_or_else(seen::no_map)?;
+                Ok(ring::ring(&map))
+            }
+            _ => key::describe(&cold.router, &params),
+        }
+    })
+    .await
+}
+
+/// `GET /v1/rebalance`.
+pub(super) async fn rebalance(State(cold): State<Cold>, uri: Uri) -> Answer {
+    answer(async {
+        Params::parse(uri.query(), &[])?;
+        let map = cold.router.map().ok_or_else(seen::no_map)?;
+        Ok(ring::rebalance(&map))
+    })
+    .await
+}
+
+/// `GET /v1/rebalance/plan`.
+pub(super) async fn plan(State(cold): State<Cold>, uri: Uri) -> Answer {
+    answer(async {
+        Params::parse(uri.query(), &[])?;
+        let router = &cold.router;
+        let deadline = Instant::now() + router.options().timeout;
+        let asked = Operation::Forecast(Forecast {});
+        let forecast = change::done(router.operate(asked, deadline).await)?;
+        let map = router.map().ok_or_else(seen::no_map)?;
+        Ok(ring::plan(&map, &forecast))
+    })
+    .await
+}
+
+/// `GET /v1/rebalance/explain`.
+pub(super) async fn explain(State(cold): State<Cold>, uri: Uri) -> Answer {
+    answer(async {
+        Params::parse(uri.query(), &[])?;
+        let router = &cold.router;
+        let deadline = Instant::now() + router.options().timeout;
+        let asked = Operation::Explain(Explain {});
+        let told = change::done(router.operate(asked, deadline).await)?;
+        Ok(ring::explain(&told))
+    })
+    .await
+}
+
+async fn answer(described: impl Future<Output = Result<Value, Problem>>) -> Answer {
+    match described.await {
+        Ok(body) => reply::json(StatusCode::OK, body.to_string().into_bytes()),
+        Err(problem) => problem.into_response(),
+    }
+}
+
+/// The group that a path or a parameter names.
+fn number_of(map: &ClusterMap, named: &str) -> Result<u32, Problem> {
+    let known = |number: &u32| map.groups().iter().any(|group| group.id.0 == *number);
+    let number = named.parse().ok().filter(known);
+    number.ok_or_else(|| missing(Code::GroupNotFound, "group", named))
+}
+
+/// The same, or the placement group, which is group 0.
+fn any_group(map: &ClusterMap, named: &str) -> Result<u32, Problem> {
+    match named {
+        "0" => Ok(0),
+        named => number_of(map, named),
+    }
+}
+
+fn missing(code: Code, what: &str, named: &str) -> Problem {
+    let named: String = named.chars().take(32).collect();
+    Problem::new(code, format!("there is no {what} `{named}`"))
+}

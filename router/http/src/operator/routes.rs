@@ -1,0 +1,215 @@
+//! Routing rules: which part of a key decides where it is.
+//!
+//! | route | |
+//! |---|---|
+//! | `GET /v1/routes` | the rules |
+//! | `PUT /v1/routes?prefix=` | gives the keys under a prefix another rule |
+//! | `DELETE /v1/routes?prefix=` | takes it away |
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use caucus_access::Frontend;
+use caucus_access::json::name;
+use caucus_api::placement::SetRoute;
+use caucus_api::placement::operate::Operation;
+use caucus_ring::{ClusterMap, Rule, RuleEntry, Rules, wire};
+use http::request::Parts;
+use http::{Method, StatusCode, Uri};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::change::done;
+use super::{answer, key, seen};
+use crate::body;
+use crate::front::Cold;
+use crate::openapi::{self, fields, number, word};
+use crate::params::Params;
+use crate::payload::Payload;
+use crate::problem::{Code, Problem};
+use crate::reply::{self, Answer};
+
+/// What the changes know.
+const PARAMS: &[&str] = &["prefix", "prefix64", "if_version", "timeout"];
+
+pub(super) fn operations() -> [openapi::Operation; 3] {
+    const ROUTES: &str = "/v1/routes";
+    let route = fields()
+        .texts("prefix? prefix64?")
+        .has("segments?", number());
+    let route = route.has("rule", word("segments directory key tag"));
+    let rules = fields()
+        .numbers("version")
+        .list("routes", route.named("Route"));
+    let rules = rules.named("Routes");
+    let codes = &[
+        Code::KeyEmpty,
+        Code::KeyTooLong,
+        Code::InvalidRequest,
+        Code::PrefixNotEmpty,
+        Code::OtherVersion,
+        Code::InProgress,
+        Code::MixedVersions,
+        Code::BadTarget,
+        Code::Unavailable,
+    ];
+    let list = "Which part of a key decides where it is";
+    let set = "Gives keys under a prefix another rule";
+    [
+        openapi::get("list_routes", ROUTES, list).gives(200, rules.clone()),
+        openapi::put("set_route", ROUTES, set)
+            .query(PARAMS)
+            .takes::<Wanted>()
+            .gives(200, rules.clone())
+            .fails(codes),
+        openapi::delete("remove_route", ROUTES, "Takes the rule of a prefix away")
+            .query(PARAMS)
+            .gives(200, rules)
+            .fails(codes),
+    ]
+}
+
+/// A rule as it is asked for.
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "RouteSet")]
+struct Wanted {
+    rule: Word,
+    segments: Option<u32>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, serde::Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
+enum Word {
+    Segments,
+    Directory,
+    Key,
+    Tag,
+}
+
+impl Wanted {
+    fn rule(&self) -> Result<Rule, Problem> {
+        match (self.rule, self.segments) {
+            (Word::Segments, Some(segments)) => Ok(Rule::Segments(segments)),
+            (Word::Directory, None) => Ok(Rule::Directory),
+            (Word::Key, None) => Ok(Rule::WholeKey),
+            (Word::Tag, None) => Ok(Rule::Tag),
+            (Word::Segments, None) | (_, Some(_)) => {
+                let why = "`segments`, a number, belongs to the rule `segments`, and to no other";
+                Err(Problem::new(Code::InvalidRequest, why))
+            }
+        }
+    }
+}
+
+/// `GET /v1/routes`.
+pub(crate) async fn routes(State(cold): State<Cold>, uri: Uri) -> Answer {
+    answer(async {
+        Params::parse(uri.query(), &[])?;
+        let map = cold.router.map().ok_or_else(seen::no_map)?;
+        Ok(described(map.rules()))
+    })
+    .await
+}
+
+/// Answers when the rule is in force.
+pub(super) async fn change(
+    router: &Frontend,
+    parts: &Parts,
+    payload: &mut Payload,
+) -> Result<Answer, Problem> {
+    if ![Method::PUT, Method::DELETE].contains(&parts.method) {
+        return Err(Problem::method_not_allowed("GET, PUT, DELETE"));
+    }
+    let params = Params::parse(parts.uri.query(), PARAMS)?;
+    let deadline = Instant::now() + params.timeout(parts, router.options())?;
+    let prefix = key::named(&params, "prefix", "prefix64")?;
+    let version = params.number("if_version", 0..=usize::MAX >> 1)?;
+    let wanted = match parts.method == Method::PUT {
+        false => None,
+        true => {
+            let body = payload.read().await?;
+            let rule = body::parse::<Wanted>(&body)?.rule()?;
+            let prefix = prefix.to_vec();
+            Some(RuleEntry { prefix, rule })
+        }
+    };
+    let checked = Rules::new(0, wanted.iter().cloned().collect());
+    checked.map_err(|error| Problem::new(Code::InvalidRequest, error.to_string()))?;
+    let told = wanted.as_ref().map(wire::RuleEntry::from);
+    let asked = Operation::SetRoute(SetRoute {
+        prefix: prefix.clone(),
+        kind: told.as_ref().map_or(0, |told| told.kind),
+        segments: told.as_ref().map_or(0, |told| told.segments),
+        version: version.map(|version| version as u64),
+    });
+    let operated = done(router.operate(asked, deadline).await)?;
+    let map = in_force(router, operated.change, deadline).await?;
+    let mut rules = map.rules().entries().iter();
+    let now = rules.find(|entry| entry.prefix == *prefix);
+    if now == wanted.as_ref() || map.rules().version() > operated.change {
+        let body = described(map.rules()).to_string();
+        return Ok(reply::json(StatusCode::OK, body.into_bytes()));
+    }
+    Err(refused(&map))
+}
+
+/// The first map whose rules are of a version, or of a later one.
+async fn in_force(
+    router: &Frontend,
+    version: u64,
+    deadline: Instant,
+) -> Result<Arc<ClusterMap>, Problem> {
+    let mut map = router.map().ok_or_else(seen::no_map)?;
+    while map.rules().version() < version {
+        let next = router.map_after(map.epoch(), deadline).await;
+        map = next.ok_or_else(|| {
+            let why = match map.under_way().moves.is_empty() {
+                true => "the groups haven't answered yet: ask again to hear what came of it",
+                false => "vnodes are on their way between groups, and the rules change after that: ask again, or pause \
+                          the moves with `caucus rebalance pause`",
+            };
+            Problem::new(Code::InProgress, why)
+        })?;
+    }
+    Ok(map)
+}
+
+/// The reason that the rules are as they were.
+fn refused(map: &ClusterMap) -> Problem {
+    match map.under_way().rules.refused.as_deref() {
+        Some(key) if !key.is_empty() => {
+            let key = String::from_utf8_lossy(key);
+            let why = format!(
+                "`{key}` would change its place: a rule can be changed while there are no such keys, and nothing of the past \
+                 is kept of them (`caucus compact`)"
+            );
+            Problem::new(Code::PrefixNotEmpty, why)
+        }
+        _ => Problem::new(
+            Code::Unavailable,
+            "a group didn't answer in time, and the rules are as they were: try again when `caucus cluster status` says that \
+             all is well",
+        ),
+    }
+}
+
+fn described(rules: &Rules) -> Value {
+    let routes = rules.entries().iter().map(|entry| {
+        let (word, segments) = match entry.rule {
+            Rule::Segments(segments) => ("segments", Some(segments)),
+            Rule::Directory => ("directory", None),
+            Rule::WholeKey => ("key", None),
+            Rule::Tag => ("tag", None),
+        };
+        let mut route = json!({});
+        name(&mut route, "prefix", &entry.prefix);
+        route["rule"] = word.into();
+        if let Some(segments) = segments {
+            route["segments"] = segments.into();
+        }
+        route
+    });
+    json!({ "version": rules.version(), "routes": routes.collect::<Vec<Value>>() })
+}

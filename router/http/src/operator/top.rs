@@ -1,0 +1,138 @@
+//! Hot spots: what is asked for most, as the nodes told it in the last ten seconds.
+
+use std::collections::BTreeMap;
+
+use axum::extract::State;
+use caucus_access::json::name;
+use caucus_api::placement::{Load, VnodeLoad};
+use caucus_ring::{ClusterMap, Vnode};
+use http::Uri;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::{answer, ring, seen};
+use crate::front::Cold;
+use crate::params::{Params, impossible};
+use crate::problem::{Code, Problem};
+use crate::reply::Answer;
+
+/// Rows, if nobody says how many.
+const ROWS: usize = 20;
+pub(super) const ROWS_MAX: usize = 1000;
+pub(super) const PARAMS: &[&str] = &["by", "limit"];
+/// What a write counts beside a read, where rows are put in order.
+const WRITE_COST: f32 = 4.0;
+
+/// `GET /v1/top?by=&limit=`.
+pub(crate) async fn top(State(cold): State<Cold>, uri: Uri) -> Answer {
+    answer(async {
+        let params = Params::parse(uri.query(), PARAMS)?;
+        let rows = params.number("limit", 1..=ROWS_MAX)?.unwrap_or(ROWS);
+        let by: fn(&ClusterMap, &Load, usize) -> Vec<Value> = match params.text("by")? {
+            None | Some("group") => groups,
+            Some("vnode") => vnodes,
+            Some("directory") => directories,
+            Some("key") => keys,
+            Some(_) => return Err(impossible("by", "`group`, `vnode`, `directory` or `key`")),
+        };
+        let map = cold.router.map().ok_or_else(seen::no_map)?;
+        let load = cold
+            .router
+            .load(Instant::now() + seen::REPORT_TIMEOUT)
+            .await;
+        let load = load.ok_or_else(|| {
+            Problem::new(
+                Code::Unavailable,
+                "the leader of the placement group doesn't answer, or has an older release",
+            )
+        })?;
+        Ok(by(&map, &load, rows).into())
+    })
+    .await
+}
+
+/// Groups, the busiest first.
+fn groups(map: &ClusterMap, load: &Load, rows: usize) -> Vec<Value> {
+    let all = map.groups().iter();
+    let mut groups: BTreeMap<u32, VnodeLoad> = all
+        .map(|group| (group.id.0, VnodeLoad::default()))
+        .collect();
+    for told in &load.vnodes {
+        let owner = vnode_of(map, told.vnode).map(|vnode| map.owner(vnode).0);
+        if let Some(group) = owner.and_then(|owner| groups.get_mut(&owner)) {
+            group.bytes += told.bytes;
+            group.reads += told.reads;
+            group.writes += told.writes;
+        }
+    }
+    let mut groups: Vec<(u32, VnodeLoad)> = groups.into_iter().collect();
+    groups.sort_by(|(_, one), (_, other)| cost(other).total_cmp(&cost(one)));
+    let rows = groups.iter().take(rows).map(|(group, told)| {
+        json!({
+            "group": group,
+            "reads_per_s": rounded(told.reads),
+            "writes_per_s": rounded(told.writes),
+            "bytes": told.bytes,
+        })
+    });
+    rows.collect()
+}
+
+fn vnodes(map: &ClusterMap, load: &Load, rows: usize) -> Vec<Value> {
+    let mut told: Vec<&VnodeLoad> = load.vnodes.iter().collect();
+    told.sort_by(|one, other| cost(other).total_cmp(&cost(one)));
+    let busiest = told
+        .into_iter()
+        .filter_map(|told| vnode_of(map, told.vnode));
+    ring::vnodes(map, Some(load), busiest.take(rows))
+}
+
+/// Of the busiest keys alone.
+fn directories(_map: &ClusterMap, load: &Load, rows: usize) -> Vec<Value> {
+    let mut directories = BTreeMap::<&[u8], f32>::new();
+    for told in &load.keys {
+        let end = told.key.iter().rposition(|byte| *byte == b'/');
+        let directory = &told.key[..end.map_or(0, |end| end + 1)];
+        *directories.entry(directory).or_default() += told.requests;
+    }
+    let mut directories: Vec<(&[u8], f32)> = directories.into_iter().collect();
+    directories.sort_by(|(_, one), (_, other)| other.total_cmp(one));
+    let rows = directories
+        .into_iter()
+        .take(rows)
+        .map(|(directory, requests)| {
+            let mut row = json!({ "requests_per_s": rounded(requests) });
+            name(&mut row, "directory", directory);
+            row
+        });
+    rows.collect()
+}
+
+fn keys(map: &ClusterMap, load: &Load, rows: usize) -> Vec<Value> {
+    let mut keys: Vec<_> = load.keys.iter().collect();
+    keys.sort_by(|one, other| other.requests.total_cmp(&one.requests));
+    let rows = keys.into_iter().take(rows).map(|told| {
+        let mut row = json!({
+            "vnode": told.vnode,
+            "group": vnode_of(map, told.vnode).map(|vnode| map.owner(vnode).0),
+            "requests_per_s": rounded(told.requests),
+        });
+        name(&mut row, "key", &told.key);
+        row
+    });
+    rows.collect()
+}
+
+fn cost(told: &VnodeLoad) -> f32 {
+    told.reads + WRITE_COST * told.writes
+}
+
+fn vnode_of(map: &ClusterMap, number: u32) -> Option<Vnode> {
+    let vnode = Vnode(u16::try_from(number).ok()?);
+    map.ring().arc(vnode).map(|_| vnode)
+}
+
+/// One digit behind the point: it is a sample.
+pub(super) fn rounded(rate: f32) -> f64 {
+    (f64::from(rate) * 10.0).round() / 10.0
+}

@@ -1,0 +1,147 @@
+//! The most that there may be below a prefix.
+//!
+//! | route | |
+//! |---|---|
+//! | `GET /v1/quotas` | all quotas, and what there is |
+//! | `PUT`, `DELETE /v1/quotas?prefix=` | the one of a prefix |
+
+use std::sync::Arc;
+
+use caucus_access::json::name;
+use caucus_access::{Asks, Frontend};
+use caucus_accounts::{Change, Duty, Quota};
+use caucus_client::Known;
+use http::request::Parts;
+use http::{Method, StatusCode};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::accounts::refused;
+use super::body;
+use super::openapi::{self, Operation, fields};
+use super::operator::named;
+use super::params::Params;
+use super::payload::Payload;
+use super::problem::{Code, Problem, invalid};
+use super::reply::{self, Answer};
+
+const QUOTAS: &str = "/v1/quotas";
+const PARAMS: &[&str] = &["prefix", "prefix64", "timeout"];
+
+/// The most that there may be; one of them at least.
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "QuotaSet")]
+struct Wanted {
+    /// Keys.
+    keys: Option<u64>,
+    /// Bytes of keys and values, without what they were before.
+    bytes: Option<u64>,
+}
+
+pub(super) fn operations() -> Vec<Operation> {
+    let used = fields().numbers("keys bytes").named("Used");
+    let quota = fields().texts("prefix? prefix64?").numbers("keys? bytes?");
+    let quota = quota.has("used", used).named("Quota");
+    let quotas = fields().list("quotas", quota).named("Quotas");
+    let codes = &[
+        Code::NotSignedIn,
+        Code::PermissionDenied,
+        Code::KeyEmpty,
+        Code::KeyTooLong,
+        Code::InvalidRequest,
+        Code::MixedVersions,
+    ];
+    vec![
+        openapi::get(
+            "list_quotas",
+            QUOTAS,
+            "The most that there may be below prefixes",
+        )
+        .query(&PARAMS[2..])
+        .gives(200, quotas.clone())
+        .fails(&codes[..2]),
+        openapi::put(
+            "set_quota",
+            QUOTAS,
+            "Says how much there may be below a prefix",
+        )
+        .query(PARAMS)
+        .takes::<Wanted>()
+        .example(json!({ "keys": 10_000, "bytes": 64 << 20 }))
+        .gives(200, quotas.clone())
+        .fails(codes),
+        openapi::delete(
+            "remove_quota",
+            QUOTAS,
+            "Lets there be as much below a prefix as fits",
+        )
+        .query(PARAMS)
+        .gives(200, quotas)
+        .fails(codes),
+    ]
+}
+
+/// Answers all of them.
+pub(super) async fn handle(
+    router: &Frontend,
+    parts: &Parts,
+    payload: &mut Payload,
+) -> Result<Answer, Problem> {
+    if parts.uri.path() != QUOTAS {
+        return Err(Problem::new(Code::NotFound, "there is only `/v1/quotas`"));
+    }
+    let is_read = parts.method == Method::GET;
+    let known_params = if is_read { &PARAMS[2..] } else { PARAMS };
+    let params = Params::parse(parts.uri.query(), known_params)?;
+    let deadline = Instant::now() + params.timeout(parts, router.options())?;
+    if !is_read {
+        let Wanted { keys, bytes } = match parts.method {
+            Method::PUT => {
+                let wanted: Wanted = body::parse(&payload.read().await?)?;
+                if wanted.keys.unwrap_or(0) == 0 && wanted.bytes.unwrap_or(0) == 0 {
+                    return Err(invalid("a quota has a number of `keys` or `bytes` above 0"));
+                }
+                wanted
+            }
+            Method::DELETE => Wanted {
+                keys: None,
+                bytes: None,
+            },
+            _ => return Err(Problem::method_not_allowed("GET, PUT, DELETE")),
+        };
+        let quota = Quota {
+            prefix: named(&params, "prefix", "prefix64")?,
+            keys: keys.unwrap_or(0),
+            bytes: bytes.unwrap_or(0),
+        };
+        let changed = router
+            .change_accounts(Change::SetQuota(quota), deadline)
+            .await;
+        changed.map_err(refused)?;
+    }
+    router.allow(Asks::Duty(Duty::Status), deadline).await?;
+    let known = router.newest_accounts(deadline).await?;
+    shown(router, &known, deadline).await
+}
+
+async fn shown(
+    router: &Frontend,
+    known: &Arc<Known>,
+    deadline: Instant,
+) -> Result<Answer, Problem> {
+    let mut quotas: Vec<Value> = Vec::new();
+    for quota in known.accounts().quotas() {
+        let (keys, bytes) = router.used_below(quota, deadline).await?;
+        let mut one = json!({ "used": { "keys": keys, "bytes": bytes } });
+        name(&mut one, "prefix", &quota.prefix);
+        for (word, most) in [("keys", quota.keys), ("bytes", quota.bytes)] {
+            if most > 0 {
+                one[word] = most.into();
+            }
+        }
+        quotas.push(one);
+    }
+    let body = json!({ "quotas": quotas }).to_string();
+    Ok(reply::json(StatusCode::OK, body.into_bytes()))
+}

@@ -1,0 +1,178 @@
+//! `/v1/barriers/{name}`: `PUT` closes it, `DELETE` opens it, `POST …/wait {"wait"}` is answered when it is open.
+//! A double one: `POST …/enter {"parties", "ttl", "wait"}` is answered when so many have entered, with what `POST
+//! …/leave` takes back, which is answered when all have left. `GET` shows how it stands.
+
+use bytes::Bytes;
+use caucus_recipes::barriers::{self, Error, PARTIES_MAX};
+use http::{Method, Response};
+use tokio::time::Instant;
+
+use crate::call::{self, Call, TIMEOUT, WAIT_S_MAX, wait};
+use crate::lease::{show, ttl};
+use crate::openapi::{self, Operation, fields};
+use crate::problem::{Code, Problem, invalid};
+use crate::reply::{self, Answer};
+
+/// Without a word about it.
+const TTL_S_DEFAULT: i64 = 30;
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "BarrierWait")]
+struct WaitBody {
+    /// Seconds, an hour if it is missing.
+    #[serde(default)]
+    wait: Option<f64>,
+}
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "BarrierEnter")]
+struct EnterBody {
+    /// It opens when so many have entered.
+    parties: usize,
+    /// Seconds that the caller stays in it without a keepalive of the lease.
+    #[serde(default)]
+    ttl: Option<i64>,
+    #[serde(default)]
+    wait: Option<f64>,
+}
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[schemars(rename = "BarrierLeave")]
+struct LeaveBody {
+    key: String,
+    token: u64,
+    #[serde(default)]
+    wait: Option<f64>,
+}
+
+pub(crate) fn operations() -> Vec<Operation> {
+    const BARRIER: &str = "/v1/barriers/{barrier}";
+    let status = fields().booleans("closed ready").numbers("parties");
+    let entered = fields().key().texts("lease").numbers("token ttl");
+    let (wait, enter) = (
+        "/v1/barriers/{barrier}/wait",
+        "/v1/barriers/{barrier}/enter",
+    );
+    let leave = "/v1/barriers/{barrier}/leave";
+    let late = &[Code::NotAcquired];
+    let operations = [
+        openapi::get("get_barrier", BARRIER, "How a barrier stands").gives(200, status),
+        openapi::put("close_barrier", BARRIER, "Closes a barrier")
+            .named()
+            .done(),
+        openapi::delete("open_barrier", BARRIER, "Opens a barrier")
+            .named()
+            .done(),
+        openapi::post("await_barrier", wait, "Answered when the barrier is open")
+            .takes::<WaitBody>()
+            .gives(200, fields().booleans("open"))
+            .fails(late),
+        openapi::post(
+            "enter_barrier",
+            enter,
+            "Answered when so many parties have entered",
+        )
+        .takes::<EnterBody>()
+        .example(serde_json::json!({ "parties": 1, "ttl": 60 }))
+        .named()
+        .gives(200, entered)
+        .fails(late)
+        .fails(&[Code::Begun, Code::SessionExpired]),
+        openapi::post(
+            "leave_barrier",
+            leave,
+            "Answered when all parties have left",
+        )
+        .takes::<LeaveBody>()
+        .gives(200, fields().booleans("left"))
+        .fails(late)
+        .fails(&[Code::NotHeld]),
+    ];
+    let operations = operations.into_iter();
+    operations.map(|it| it.query(TIMEOUT)).collect()
+}
+
+/// Until when to wait; without a word as long as may be.
+fn until(wait_s: Option<f64>) -> Result<Instant, Problem> {
+    Ok(Instant::now() + wait(wait_s.unwrap_or(WAIT_S_MAX))?)
+}
+
+pub(crate) async fn handle(call: Call<'_>) -> Result<Response<reply::Body>, Problem> {
+    let answer = match call.segments()[..] {
+        [barrier] => one(call, &call::name(barrier)?).await,
+        [barrier, "wait"] => pass(call, &call::name(barrier)?).await,
+        [barrier, "enter"] => enter(call, &call::name(barrier)?).await,
+        [barrier, "leave"] => leave(call, &call::name(barrier)?).await,
+        _ => Err(call.no_route()),
+    };
+    answer.map(reply::whole)
+}
+
+async fn one(call: Call<'_>, barrier: &str) -> Result<Answer, Problem> {
+    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+    let (router, name) = (call.router, call.idempotency_key(b"")?);
+    let revision = match *call.method() {
+        Method::PUT => barriers::close(router, barrier, name, deadline).await?,
+        Method::DELETE => barriers::open(router, barrier, name, deadline).await?,
+        Method::GET => {
+            let (status, revision) = barriers::show(router, barrier, deadline).await?;
+            return Ok(reply::object_at(revision, |object| {
+                object.boolean("closed", status.closed);
+                object.boolean("ready", status.ready);
+                object.number("parties", status.parties as u64);
+            }));
+        }
+        _ => return Err(Problem::method_not_allowed("GET, PUT, DELETE")),
+    };
+    Ok(reply::done_at(revision))
+}
+
+async fn pass(mut call: Call<'_>, barrier: &str) -> Result<Answer, Problem> {
+    let (asked, _, deadline) = call.post::<WaitBody>().await?;
+    let until = until(asked.wait)?;
+    let revision = barriers::wait(call.router, barrier, until, deadline).await?;
+    Ok(reply::true_at("open", revision))
+}
+
+async fn enter(mut call: Call<'_>, barrier: &str) -> Result<Answer, Problem> {
+    let (asked, body, deadline) = call.post::<EnterBody>().await?;
+    let name = call.idempotency_key(&body)?;
+    if !(1..=PARTIES_MAX).contains(&asked.parties) {
+        return Err(invalid(format!(
+            "`parties` is a number from 1 to {PARTIES_MAX}"
+        )));
+    }
+    let party = (asked.parties, ttl(asked.ttl.unwrap_or(TTL_S_DEFAULT))?);
+    let until = until(asked.wait)?;
+    let entered = barriers::enter(call.router, barrier, party, name, until, deadline).await?;
+    Ok(reply::object_at(entered.revision, |object| {
+        object.bytes("key", "key64", &entered.key);
+        object.number("token", entered.token);
+        object.text("lease", &show(entered.lease));
+        object.number("ttl", party.1);
+    }))
+}
+
+async fn leave(mut call: Call<'_>, barrier: &str) -> Result<Answer, Problem> {
+    let (asked, _, deadline) = call.post::<LeaveBody>().await?;
+    let until = until(asked.wait)?;
+    let key = Bytes::from(asked.key);
+    let party = (&key, asked.token);
+    let revision = barriers::leave(call.router, barrier, party, until, deadline).await?;
+    Ok(reply::true_at("left", revision))
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Problem {
+        let code = match error {
+            Error::Store(error) => return error.into(),
+            Error::Late(_) => Code::NotAcquired,
+            Error::Lost => Code::SessionExpired,
+            Error::Begun => Code::Begun,
+            Error::NotIn => Code::NotHeld,
+        };
+        Problem::new(code, error.to_string()).of_write()
+    }
+}

@@ -1,0 +1,225 @@
+//! Publications.
+
+use bytes::Bytes;
+use caucus_api::ConditionKind;
+use caucus_api::limits::REQUEST_BYTES_MAX;
+use caucus_recipes::config::{self, Edit, Expect, Path, Publication};
+use http::Method;
+use http::header::CONTENT_TYPE;
+use serde_json::value::RawValue;
+
+use super::path;
+use crate::batch::Text;
+use crate::body::{self, or_default};
+use crate::call::{Call, TIMEOUT};
+use crate::params::Params;
+use crate::problem::{Code, Problem, invalid};
+use crate::reply::{self, Answer};
+use crate::value::{self, given};
+use crate::{condition, media};
+
+/// Paths of one publication.
+const EDITS_MAX: usize = 64;
+/// Bytes of an author, and of a comment.
+const TEXT_BYTES_MAX: usize = 4096;
+/// Bytes of a value.
+const VALUE_BYTES_MAX: usize = 1 << 20;
+
+pub(super) const PARAMS: &[&str] = &["timeout", "author", "comment", "if_version"];
+pub(super) const ROLLBACK_PARAMS: &[&str] =
+    &["timeout", "author", "comment", "if_version", "rollback"];
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "Publication")]
+pub(super) struct PublishBody<'a> {
+    #[serde(default, deserialize_with = "or_default")]
+    author: String,
+    #[serde(default, deserialize_with = "or_default")]
+    comment: String,
+    #[serde(borrow, default, deserialize_with = "or_default")]
+    set: Vec<SetBody<'a>>,
+    #[serde(default, deserialize_with = "or_default")]
+    delete: Vec<DeleteBody>,
+}
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "PublicationSet")]
+struct SetBody<'a> {
+    path: String,
+    #[serde(borrow, default, deserialize_with = "given")]
+    value: Option<&'a RawValue>,
+    #[serde(borrow, default)]
+    value64: Option<Text<'a>>,
+    #[serde(borrow, default)]
+    content_type: Option<Text<'a>>,
+    #[serde(default)]
+    if_version: Option<u64>,
+}
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "PublicationDelete")]
+struct DeleteBody {
+    path: String,
+    #[serde(default)]
+    if_version: Option<u64>,
+}
+
+pub(super) async fn set(call: Call<'_>, path: Path) -> Result<Answer, Problem> {
+    let params = call.params(PARAMS)?;
+    let content_type = match call.parts.headers.get(CONTENT_TYPE) {
+        None => media::BYTES.to_owned(),
+        Some(given) => given
+            .to_str()
+            .map_err(|_| Problem::new(Code::BadContentType, "a content type is ASCII text"))?
+            .to_owned(),
+    };
+    let body = call.payload.read().await?;
+    let value = media::checked(&content_type, body.clone())?;
+    check_size(&value)?;
+    let edit = Edit::Set(value, content_type);
+    one(call, &params, path, edit, &body).await
+}
+
+pub(super) async fn delete(call: Call<'_>, path: Path) -> Result<Answer, Problem> {
+    let params = call.params(PARAMS)?;
+    one(call, &params, path, Edit::Delete, b"").await
+}
+
+pub(super) async fn rollback(call: Call<'_>, path: Path) -> Result<Answer, Problem> {
+    let params = call.params(ROLLBACK_PARAMS)?;
+    let version = params.number("rollback", 1..=usize::MAX >> 1)?;
+    let version = version.ok_or_else(|| invalid("a POST says which version with `rollback`"))?;
+    let edit = Edit::Rollback(version as u64);
+    one(call, &params, path, edit, b"").await
+}
+
+/// Publishes one path.
+async fn one(
+    call: Call<'_>,
+    params: &Params<'_>,
+    path: Path,
+    edit: Edit,
+    content: &[u8],
+) -> Result<Answer, Problem> {
+    let deadline = call.deadline(params)?;
+    let text = |name| Ok::<_, Problem>(params.text(name)?.unwrap_or_default().to_owned());
+    let expect = expected(&call, params)?;
+    let publication = Publication {
+        author: text("author")?,
+        comment: text("comment")?,
+        edits: vec![(path, edit, expect)],
+    };
+    check_texts(&publication)?;
+    let query = call.parts.uri.query().unwrap_or_default();
+    let content = [content, &[0], query.as_bytes()].concat();
+    let name = call.idempotency_key(&content)?;
+    let deletes = call.method() == Method::DELETE;
+    let published = config::publish(call.router, &publication, name, deadline).await?;
+    let mut answer = reply::object_at(published.revision, |object| {
+        for (path, version) in &published.versions {
+            object.text("path", &path.to_string());
+            object.number("version", *version);
+        }
+        object.number("revision", published.revision.0);
+    });
+    if let Some((_, version)) = published.versions.first().filter(|_| !deletes) {
+        reply::set_etag(answer.headers_mut(), *version);
+    }
+    Ok(answer)
+}
+
+fn is(version: u64) -> Expect {
+    Expect::Is(vec![version])
+}
+
+/// The version at which the path must be, if that matters: `if_version`, or a condition of HTTP.
+fn expected(call: &Call<'_>, params: &Params<'_>) -> Result<Option<Expect>, Problem> {
+    let wanted = params.number("if_version", 0..=usize::MAX >> 1)?;
+    let condition = condition::of_write(&call.parts.headers)?.and_then(|condition| condition.kind);
+    match (wanted, condition) {
+        (wanted, None) => Ok(wanted.map(|version| is(version as u64))),
+        (None, Some(condition)) => Ok(Some(match condition {
+            ConditionKind::Present(_) => Expect::IsNot(vec![0]),
+            ConditionKind::Absent(_) => is(0),
+            ConditionKind::RevisionIs(versions) => Expect::Is(versions.revisions),
+            ConditionKind::RevisionIsNot(versions) => Expect::IsNot(versions.revisions),
+        })),
+        (Some(_), Some(_)) => Err(invalid(
+            "a publication has `if_version` or a condition in its header, not both",
+        )),
+    }
+}
+
+fn check_size(value: &[u8]) -> Result<(), Problem> {
+    match value.len() > VALUE_BYTES_MAX {
+        true => Err(Problem::new(
+            Code::ValueTooLarge,
+            format!("a value has at most {VALUE_BYTES_MAX} bytes"),
+        )),
+        false => Ok(()),
+    }
+}
+
+fn check_texts(publication: &Publication) -> Result<(), Problem> {
+    let long = |text: &String| text.len() > TEXT_BYTES_MAX;
+    match long(&publication.author) || long(&publication.comment) {
+        true => Err(invalid(format!(
+            "`author` and `comment` have at most {TEXT_BYTES_MAX} bytes each"
+        ))),
+        false => Ok(()),
+    }
+}
+
+/// `POST /v1/config`.
+pub(super) async fn publish(call: Call<'_>) -> Result<Answer, Problem> {
+    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+    let body = call.payload.read().await?;
+    let asked: PublishBody<'_> = body::parse_any(&body)?;
+    let count = asked.set.len() + asked.delete.len();
+    if !(1..=EDITS_MAX).contains(&count) || body.len() > REQUEST_BYTES_MAX {
+        return Err(invalid(format!("a publication has 1 to {EDITS_MAX} paths")));
+    }
+    let mut publication = Publication {
+        author: asked.author,
+        comment: asked.comment,
+        edits: Vec::with_capacity(count),
+    };
+    check_texts(&publication)?;
+    for set in asked.set {
+        let (path, wanted) = (path(&set.path)?, set.if_version);
+        publication
+            .edits
+            .push((path, value_of(set, &body)?, wanted.map(is)));
+    }
+    for delete in asked.delete {
+        let path = path(&delete.path)?;
+        publication
+            .edits
+            .push((path, Edit::Delete, delete.if_version.map(is)));
+    }
+    let mut paths: Vec<&Path> = publication.edits.iter().map(|(path, ..)| path).collect();
+    paths.sort_unstable();
+    if paths.windows(2).any(|pair| pair[0] == pair[1]) {
+        return Err(invalid("a path stands in a publication once"));
+    }
+    let name = call.idempotency_key(&body)?;
+    let published = config::publish(call.router, &publication, name, deadline).await?;
+    Ok(reply::object_at(published.revision, |object| {
+        let versions = &published.versions;
+        object.objects("published", versions, |object, (path, version)| {
+            object.text("path", &path.to_string());
+            object.number("version", *version);
+        });
+        object.number("revision", published.revision.0);
+    }))
+}
+
+fn value_of(set: SetBody<'_>, body: &Bytes) -> Result<Edit, Problem> {
+    let named = set.content_type.as_ref().map(|named| &*named.0);
+    let (value, content_type) = value::of((set.value, set.value64), named, body)?;
+    check_size(&value)?;
+    Ok(Edit::Set(value, content_type.to_owned()))
+}

@@ -1,0 +1,243 @@
+//! Published values, of now and before.
+
+use caucus_recipes::config::{self, Difference, Entry, Error, Meta, Path, Policy};
+use http::{Method, StatusCode};
+
+use super::{bad_path, path};
+use crate::call::Call;
+use crate::condition::{OfRead, Verdict};
+use crate::json::Object;
+use crate::params::{self, impossible};
+use crate::problem::{Problem, invalid};
+use crate::reply::{self, Answer};
+
+/// Values of a page, or versions.
+pub(super) const PAGE_MAX: usize = 1000;
+const PAGE_DEFAULT: usize = 100;
+/// Layers of an effective configuration.
+const LAYERS_MAX: usize = 16;
+/// Versions that a policy may keep.
+const VERSIONS_MAX: u64 = 10_000;
+
+pub(super) const ONE_PARAMS: &[&str] = &["timeout", "version"];
+pub(super) const HISTORY_PARAMS: &[&str] = &["timeout", "history", "limit", "before"];
+pub(super) const DIFF_PARAMS: &[&str] = &["timeout", "diff"];
+pub(super) const LIST_PARAMS: &[&str] = &["timeout", "limit", "after"];
+pub(super) const EFFECTIVE_PARAMS: &[&str] = &["timeout", "effective"];
+pub(super) const POLICY_PARAMS: &[&str] = &["timeout", "policy"];
+
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PolicyBody {
+    #[serde(default)]
+    versions_max: Option<u64>,
+    #[serde(default)]
+    age_seconds_max: Option<u64>,
+}
+
+/// A value as it is, or as a version had it. Its version is its ETag.
+pub(super) async fn one(call: Call<'_>, path: &Path) -> Result<Answer, Problem> {
+    let params = call.params(ONE_PARAMS)?;
+    let deadline = call.deadline(&params)?;
+    let condition = OfRead::parse(&call.parts.headers)?;
+    let mut out = Vec::new();
+    let mut object = Object::begin(&mut out);
+    object.text("path", &path.to_string());
+    let (version, revision) = match params.number("version", 1..=usize::MAX >> 1)? {
+        None => {
+            let (entry, revision) = config::get(call.router, path, deadline).await?;
+            object.value(&entry.record);
+            if let Some(meta) = &entry.meta {
+                write_meta(&mut object, meta);
+            }
+            object.number("revision", entry.record.mod_revision);
+            (entry.meta.map(|meta| meta.version), revision)
+        }
+        Some(version) => {
+            let found = config::version(call.router, path, version as u64, deadline);
+            let (found, revision) = found.await?;
+            if let Some(record) = &found.record {
+                object.value(record);
+            }
+            write_meta(&mut object, &found.meta);
+            (Some(found.meta.version), revision)
+        }
+    };
+    object.end();
+    let mut answer = match condition.judge(version) {
+        Verdict::Answer => reply::json_at(out, revision),
+        Verdict::NotModified => reply::empty(StatusCode::NOT_MODIFIED),
+        Verdict::Failed => {
+            let path = path.to_string();
+            let found = version.unwrap_or(0);
+            return Err(Error::OtherVersion { path, found }.into());
+        }
+    };
+    if let Some(version) = version {
+        reply::set_etag(answer.headers_mut(), version);
+    }
+    Ok(answer)
+}
+
+pub(super) fn write_meta(object: &mut Object<'_>, meta: &Meta) {
+    object.number("version", meta.version);
+    object.text("author", &meta.author);
+    object.text("comment", &meta.comment);
+    object.number("time_ms", meta.time_ms);
+    if meta.deleted {
+        object.boolean("deleted", true);
+    }
+}
+
+pub(super) async fn history(call: Call<'_>, path: &Path) -> Result<Answer, Problem> {
+    let params = call.params(HISTORY_PARAMS)?;
+    let deadline = call.deadline(&params)?;
+    let limit = params.number("limit", 1..=PAGE_MAX)?;
+    let limit = limit.unwrap_or(PAGE_DEFAULT);
+    let before = params.number("before", 1..=usize::MAX >> 1)?.unwrap_or(0);
+    let found = config::history(call.router, path, before as u64, limit, deadline);
+    let (versions, more, revision) = found.await?;
+    let mut out = Vec::new();
+    let mut object = Object::begin(&mut out);
+    object.text("path", &path.to_string());
+    object.objects("versions", &versions, |object, meta| {
+        write_meta(object, meta);
+    });
+    object.boolean("more", more);
+    object.end();
+    Ok(reply::json_at(out, revision))
+}
+
+pub(super) async fn diff(call: Call<'_>, path: &Path) -> Result<Answer, Problem> {
+    let params = call.params(DIFF_PARAMS)?;
+    let deadline = call.deadline(&params)?;
+    let between = params.text("diff")?.unwrap_or_default();
+    let versions = between.split_once("..").and_then(|(from, to)| {
+        let version = |text: &str| text.parse::<u64>().ok().filter(|version| *version > 0);
+        Some((version(from)?, version(to)?))
+    });
+    let (from, to) = versions.ok_or_else(|| impossible("diff", "two versions, as in `2..5`"))?;
+    let (before, _) = config::version(call.router, path, from, deadline).await?;
+    let (after, revision) = config::version(call.router, path, to, deadline).await?;
+    let mut out = Vec::new();
+    let mut object = Object::begin(&mut out);
+    object.text("path", &path.to_string());
+    object.number("from", from);
+    object.number("to", to);
+    match config::compare(before.record, after.record, deadline).await? {
+        Difference::Json { changes, more } => {
+            object.objects("changes", &changes, |object, (at, from, to)| {
+                object.text("at", at);
+                for (side, value) in [("from", from), ("to", to)] {
+                    if let Some(value) = value {
+                        object.json(side, value.get());
+                    }
+                }
+            });
+            if more {
+                object.boolean("more", true);
+            }
+        }
+        Difference::Text(text) => object.text("unified", &text),
+        Difference::Bytes(same) => object.boolean("same", same),
+    }
+    object.end();
+    Ok(reply::json_at(out, revision))
+}
+
+pub(super) async fn list(call: Call<'_>, prefix: &Path) -> Result<Answer, Problem> {
+    let params = call.params(LIST_PARAMS)?;
+    let deadline = call.deadline(&params)?;
+    let limit = params.number("limit", 1..=PAGE_MAX)?;
+    let after = match params.text("after")? {
+        Some(after) => {
+            let after = path(after)?;
+            if !after.is_in(prefix) {
+                return Err(invalid(format!("`after` is a path below `{prefix}`")));
+            }
+            Some(after)
+        }
+        None => None,
+    };
+    let limit = limit.unwrap_or(PAGE_DEFAULT);
+    let listed = config::list(call.router, prefix, after.as_ref(), limit, None, deadline);
+    let listed = listed.await?;
+    Ok(reply::object_at(listed.revision, |object| {
+        write_entries(object, &listed.entries);
+        object.boolean("more", listed.more);
+    }))
+}
+
+pub(super) fn write_entries(object: &mut Object<'_>, entries: &[Entry]) {
+    object.objects("entries", entries, |object, entry| {
+        write_entry(object, entry);
+    });
+}
+
+fn write_entry(object: &mut Object<'_>, entry: &Entry) {
+    object.text("path", &entry.path.to_string());
+    object.value(&entry.record);
+    if let Some(meta) = &entry.meta {
+        write_meta(object, meta);
+    }
+    object.number("revision", entry.record.mod_revision);
+}
+
+pub(super) async fn effective(call: Call<'_>) -> Result<Answer, Problem> {
+    let params = call.params(EFFECTIVE_PARAMS)?;
+    let deadline = call.deadline(&params)?;
+    // A comma that belongs to a path is percent-encoded, so it is looked for before that is decoded.
+    let given = params.raw("effective").unwrap_or_default();
+    let layers: Result<Vec<Path>, Problem> = given.split(',').map(layer).collect();
+    let layers = layers?;
+    if layers.len() > LAYERS_MAX {
+        return Err(invalid(format!("there are at most {LAYERS_MAX} layers")));
+    }
+    let (merged, revision) = config::effective(call.router, &layers, deadline).await?;
+    Ok(reply::object_at(revision, |object| {
+        object.objects("entries", &merged, |object, (name, entry)| {
+            object.text("name", name);
+            write_entry(object, entry);
+        });
+        object.number("revision", revision.0);
+    }))
+}
+
+fn layer(encoded: &str) -> Result<Path, Problem> {
+    let decoded = params::form_decode(encoded)?;
+    let path = std::str::from_utf8(&decoded).ok().and_then(Path::parse);
+    Ok(path.ok_or_else(bad_path)?.as_prefix())
+}
+
+pub(super) async fn policy(mut call: Call<'_>, path: &Path) -> Result<Answer, Problem> {
+    let deadline = call.deadline(&call.params(POLICY_PARAMS)?)?;
+    if path.to_string() != path.namespace() {
+        return Err(invalid("a policy is that of a namespace"));
+    }
+    let (router, namespace) = (call.router, path.namespace());
+    let policy = match *call.method() {
+        Method::GET => config::policy(router, namespace, deadline).await?,
+        Method::PUT => {
+            let (asked, _) = call.json::<PolicyBody>().await?;
+            let versions_max = asked.versions_max;
+            let policy = Policy {
+                versions_max: versions_max.unwrap_or(Policy::default().versions_max),
+                age_seconds_max: asked.age_seconds_max,
+            };
+            if !(1..=VERSIONS_MAX).contains(&policy.versions_max) {
+                return Err(invalid(format!(
+                    "`versions_max` is a number from 1 to {VERSIONS_MAX}"
+                )));
+            }
+            config::set_policy(router, namespace, &policy, deadline).await?;
+            policy
+        }
+        _ => return Err(Problem::method_not_allowed("GET, PUT")),
+    };
+    Ok(reply::object_at(router.highest(), |object| {
+        object.number("versions_max", policy.versions_max);
+        if let Some(age) = policy.age_seconds_max {
+            object.number("age_seconds_max", age);
+        }
+    }))
+}

@@ -1,0 +1,148 @@
+//! Publications below a path, as a stream.
+
+use std::collections::BTreeMap;
+
+use caucus_access::Frontend;
+use caucus_recipes::config::{self, Change, Path, Watch};
+use caucus_ring::Revision;
+use caucus_router::{Error, Reason};
+use http::Response;
+use tokio::time::Instant;
+
+use super::show::{write_entries, write_meta};
+use crate::call::Call;
+use crate::frames::{self, Frames, Source};
+
+use crate::problem::Problem;
+use crate::reply;
+
+pub(super) const PARAMS: &[&str] = &["timeout", "watch"];
+
+/// Values of one message of the state.
+const STATE_MAX: usize = 1000;
+
+pub(super) async fn begin(call: Call<'_>, path: Path) -> Result<Response<reply::Body>, Problem> {
+    let deadline = call.deadline(&call.params(PARAMS)?)?;
+    let granted = call.router.granted(deadline).await?;
+    let last = frames::last_event_id(call.parts)?.map(Revision);
+    // An id that is still to come is another store's.
+    let resumed = last.filter(|last| *last <= granted);
+    let at = resumed.unwrap_or(granted);
+    let watching = Watching {
+        watch: Watch::open(call.router, &path, at, deadline).await?,
+        path,
+        router: call.router.clone(),
+        state: match resumed {
+            Some(_) => None,
+            None => Some(State::at(at)),
+        },
+    };
+    let frames = Frames::asked(call.parts);
+    let answer = frames::respond(frames, None, call.shutdown, watching);
+    Ok(reply::streamed(answer))
+}
+
+/// First the values in messages of some each, then a message for each publication. Who comes back with the id of the
+/// last message gets what was published since; if that is compacted, or without an id, the values again.
+struct Watching {
+    watch: Watch,
+    path: Path,
+    router: Frontend,
+    /// The part of the state that is to be told; `None`: all of it is.
+    state: Option<State>,
+}
+
+/// The part of the state that has been told.
+struct State {
+    /// As of when it is told; `None`: as it is now, as what was to be told next is compacted.
+    at: Option<Revision>,
+    /// The last path that was.
+    after: Option<Path>,
+}
+
+impl State {
+    fn at(at: Revision) -> State {
+        State {
+            at: Some(at),
+            after: None,
+        }
+    }
+}
+
+impl Watching {
+    /// Tells the next values.
+    async fn tell_state(&mut self, state: State, frames: &mut Frames) -> Result<(), Error> {
+        let deadline = Instant::now() + self.router.options().timeout;
+        let at = match state.at {
+            Some(at) => at,
+            None => {
+                let at = self.router.granted(deadline).await?;
+                self.watch = Watch::open(&self.router, &self.path, at, deadline).await?;
+                at
+            }
+        };
+        let listed = config::list(
+            &self.router,
+            &self.path,
+            state.after.as_ref(),
+            STATE_MAX,
+            Some(at),
+            deadline,
+        );
+        let listed = listed.await?;
+        // Before the last message there is nothing to come back to.
+        let id = (!listed.more).then_some(at.0);
+        frames.message("state", id, |object| {
+            write_entries(object, &listed.entries);
+            match id {
+                Some(at) => object.number("revision", at),
+                None => object.boolean("more", true),
+            }
+        });
+        self.state = listed.more.then(|| State {
+            at: Some(at),
+            after: listed.entries.last().map(|entry| entry.path.clone()),
+        });
+        Ok(())
+    }
+}
+
+impl Source for Watching {
+    async fn next(&mut self, frames: &mut Frames) -> Result<(), Problem> {
+        if let Some(state) = self.state.take() {
+            return Ok(self.tell_state(state, frames).await?);
+        }
+        match self.watch.next().await {
+            Ok((changes, revision)) => write_changes(frames, &changes, revision),
+            Err(error) if matches!(error.reason, Reason::Compacted { .. }) => {
+                self.state = Some(State {
+                    at: None,
+                    after: None,
+                });
+            }
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    fn waits(&self) -> bool {
+        self.state.is_none()
+    }
+}
+
+fn write_changes(frames: &mut Frames, changes: &BTreeMap<Path, Change>, revision: Revision) {
+    frames.message("published", Some(revision.0), |object| {
+        object.objects("changes", changes, |object, (path, change)| {
+            object.text("path", &path.to_string());
+            if let Some(record) = &change.record {
+                object.value(record);
+            }
+            match &change.meta {
+                Some(meta) => write_meta(object, meta),
+                None if change.record.is_none() => object.boolean("deleted", true),
+                None => {}
+            }
+        });
+        object.number("revision", revision.0);
+    });
+}

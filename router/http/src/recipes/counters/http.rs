@@ -1,0 +1,167 @@
+//! `/v1/counters/{name}`: `GET`, `PUT {"value"}`, `DELETE`; `POST …/add {"by"}` answers the value after it,
+//! `POST …/next {"count"}` takes numbers of a sequence and answers the first and the last of them.
+
+use caucus_recipes::counters::{self, Count, Error};
+use http::{Method, Response, StatusCode};
+use tokio::time::Instant;
+
+use crate::call::{self, Call, TIMEOUT};
+use crate::json::Object;
+use crate::openapi::{self, Operation, fields, integer};
+use crate::problem::{Code, Problem};
+use crate::reply::{self, Answer};
+
+/// Numbers of a sequence that one call can take.
+const BLOCK_MAX: i64 = 1 << 32;
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "CounterSet")]
+struct SetBody {
+    value: i64,
+}
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "CounterAdd")]
+struct AddBody {
+    /// 1 if it is missing.
+    #[serde(default)]
+    by: Option<i64>,
+}
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "CounterNext")]
+struct NextBody {
+    /// How many numbers, 1 if it is missing.
+    #[serde(default)]
+    count: Option<i64>,
+}
+
+pub(crate) fn operations() -> Vec<Operation> {
+    const COUNTER: &str = "/v1/counters/{counter}";
+    let (add, next) = ("/v1/counters/{counter}/add", "/v1/counters/{counter}/next");
+    let value = || {
+        fields()
+            .has("value", integer())
+            .numbers("revision")
+            .named("Counter")
+    };
+    let block = fields().has("first last", integer()).numbers("revision");
+    let operations = [
+        openapi::get("get_counter", COUNTER, "The value; 0 if it was never set")
+            .gives(200, value()),
+        openapi::put("set_counter", COUNTER, "Sets the value")
+            .takes::<SetBody>()
+            .named()
+            .gives(200, value()),
+        openapi::delete("delete_counter", COUNTER, "Removes a counter")
+            .named()
+            .done(),
+        openapi::post("add_to_counter", add, "Adds, and answers the new value")
+            .takes::<AddBody>()
+            .named()
+            .gives(200, value()),
+        openapi::post(
+            "next_of_counter",
+            next,
+            "Takes the next number of a sequence, or a block",
+        )
+        .takes::<NextBody>()
+        .named()
+        .gives(200, block),
+    ];
+    let operations = operations.into_iter();
+    let impossible = &[Code::Impossible];
+    operations
+        .map(|it| it.query(TIMEOUT).fails(impossible))
+        .collect()
+}
+
+pub(crate) async fn handle(call: Call<'_>) -> Result<Response<reply::Body>, Problem> {
+    let params = call.params(TIMEOUT)?;
+    let deadline = call.deadline(&params)?;
+    let answer = match call.segments()[..] {
+        [counter] => one_counter(call, &call::name(counter)?, deadline).await,
+        [counter, "add"] => add(call, &call::name(counter)?, deadline).await,
+        [counter, "next"] => next(call, &call::name(counter)?, deadline).await,
+        _ => Err(call.no_route()),
+    };
+    answer.map(reply::whole)
+}
+
+async fn one_counter(
+    mut call: Call<'_>,
+    counter: &str,
+    deadline: Instant,
+) -> Result<Answer, Problem> {
+    let router = call.router;
+    let count = match *call.method() {
+        Method::GET => counters::read(router, counter, deadline).await?,
+        Method::PUT => {
+            let (asked, body) = call.json::<SetBody>().await?;
+            let name = call.idempotency_key(&body)?;
+            counters::set(router, counter, asked.value, name, deadline).await?
+        }
+        Method::DELETE => {
+            let name = call.idempotency_key(b"")?;
+            let revision = counters::remove(router, counter, name, deadline).await?;
+            return Ok(reply::done_at(revision));
+        }
+        _ => return Err(Problem::method_not_allowed("GET, PUT, DELETE")),
+    };
+    Ok(answer(&count, |object| value(object, count.value)))
+}
+
+async fn add(mut call: Call<'_>, counter: &str, deadline: Instant) -> Result<Answer, Problem> {
+    call.only(&Method::POST, "POST")?;
+    let (asked, body) = call.json::<AddBody>().await?;
+    let name = call.idempotency_key(&body)?;
+    let by = asked.by.unwrap_or(1);
+    let count = counters::add(call.router, counter, by, name, deadline).await?;
+    Ok(answer(&count, |object| value(object, count.value)))
+}
+
+async fn next(mut call: Call<'_>, counter: &str, deadline: Instant) -> Result<Answer, Problem> {
+    call.only(&Method::POST, "POST")?;
+    let (asked, body) = call.json::<NextBody>().await?;
+    let taken = asked.count.unwrap_or(1);
+    if !(1..=BLOCK_MAX).contains(&taken) {
+        return Err(Problem::new(
+            Code::InvalidRequest,
+            format!("`count` is a number from 1 to {BLOCK_MAX}"),
+        ));
+    }
+    let name = call.idempotency_key(&body)?;
+    let count = counters::add(call.router, counter, taken, name, deadline).await?;
+    Ok(answer(&count, |object| {
+        // What was added fits, so this does.
+        object.integer("first", count.value - (taken - 1));
+        object.integer("last", count.value);
+    }))
+}
+
+fn value(object: &mut Object<'_>, value: i64) {
+    object.integer("value", value);
+}
+
+fn answer(count: &Count, fields: impl FnOnce(&mut Object<'_>)) -> Answer {
+    let mut answer = reply::object(StatusCode::OK, |object| {
+        fields(object);
+        object.number("revision", count.changed.0);
+    });
+    reply::set_revision(answer.headers_mut(), count.revision);
+    answer
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Problem {
+        match error {
+            Error::Store(error) => error.into(),
+            Error::Overflow | Error::NotANumber => {
+                Problem::new(Code::Impossible, error.to_string()).of_write()
+            }
+        }
+    }
+}

@@ -1,0 +1,261 @@
+//! `/v1/elections/{name}`: `GET` shows the candidates, `GET …/leader` who leads. `POST …/campaign {"ttl",
+//! "wait", "value", "lease"}` answers `{"key", "token", "lease", …}` to who leads, and waits for that as long as it
+//! may; `POST …/proclaim` (with `"value"`) and `POST …/resign` take that back. `GET …/observe` is a stream of
+//! who leads, as server-sent events or lines of JSON. `GET /v1/elections` lists those with candidates.
+
+use bytes::Bytes;
+use caucus_api::shard::Put;
+use caucus_recipes::elections::{self, Candidacy, Error, Leader, Observer};
+use caucus_recipes::queue::Ended;
+use http::{Method, Response};
+use serde_json::value::RawValue;
+
+use crate::call::{self, Call, TIMEOUT, WAIT_S_MAX, wait};
+use crate::frames::{self, Frames, Source};
+use crate::json::Object;
+use crate::lease::{id, show, ttl};
+use crate::openapi::{self, Operation, fields, message};
+use crate::problem::{Code, Problem, invalid};
+use crate::recipes::listing;
+use crate::reply::{self, Answer};
+use crate::{body, media, value};
+
+/// Without a word about it.
+const TTL_S_DEFAULT: i64 = 10;
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "Campaign")]
+struct CampaignBody<'a> {
+    /// Seconds that it leads without a keepalive of its lease, 10 if it is missing.
+    #[serde(default)]
+    ttl: Option<i64>,
+    /// Seconds to wait, an hour if it is missing.
+    #[serde(default)]
+    wait: Option<f64>,
+    /// What others see.
+    #[serde(borrow, default)]
+    value: Option<&'a RawValue>,
+    /// A lease of your own, instead of `ttl`.
+    #[serde(default)]
+    lease: Option<String>,
+}
+
+/// The answer to a campaign, or the part of it that says which candidate is meant.
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[schemars(rename = "Candidacy")]
+struct CandidateBody<'a> {
+    key: String,
+    token: u64,
+    #[serde(borrow, default)]
+    value: Option<&'a RawValue>,
+}
+
+fn candidate() -> openapi::Fields {
+    let candidate = fields().key().numbers("token").texts("lease");
+    candidate.value().numbers("revision")
+}
+
+pub(crate) fn operations() -> Vec<Operation> {
+    const ELECTION: &str = "/v1/elections/{election}";
+    let (leader, observe) = (
+        "/v1/elections/{election}/leader",
+        "/v1/elections/{election}/observe",
+    );
+    let (campaign, resign) = (
+        "/v1/elections/{election}/campaign",
+        "/v1/elections/{election}/resign",
+    );
+    let proclaim = "/v1/elections/{election}/proclaim";
+    let all = fields()
+        .texts("election")
+        .list("candidates", candidate().named("Candidate"));
+    let elected = fields().key().numbers("token ttl?").texts("lease");
+    let messages = [
+        message("leader", candidate().numbers("at")),
+        message("none", fields().numbers("at?")),
+    ];
+    let operations = [
+        openapi::get("get_election", ELECTION, "All candidates in their order").gives(200, all),
+        openapi::get("get_leader", leader, "Who leads")
+            .gives(200, candidate().named("Candidate"))
+            .fails(&[Code::NoLeader]),
+        openapi::get("observe_election", observe, "A stream of leaders").streams(messages),
+        openapi::post("campaign", campaign, "Answered when the caller leads")
+            .takes::<CampaignBody<'_>>()
+            .named()
+            .gives(200, elected)
+            .fails(&[Code::LeaseNotFound, Code::NotAcquired, Code::SessionExpired]),
+        openapi::post("proclaim", proclaim, "Changes what the leader says")
+            .takes::<CandidateBody<'_>>()
+            .named()
+            .gives(200, fields().booleans("proclaimed"))
+            .fails(&[Code::NotLeading]),
+        openapi::post("resign", resign, "Lets the next one lead")
+            .takes::<CandidateBody<'_>>()
+            .named()
+            .gives(200, fields().booleans("resigned"))
+            .fails(&[Code::NotLeading]),
+    ];
+    let names = listing::operation("list_elections", "/v1/elections", "elections");
+    let operations = operations.into_iter().map(|it| it.query(TIMEOUT));
+    operations.chain([names]).collect()
+}
+
+pub(crate) async fn handle(call: Call<'_>) -> Result<Response<reply::Body>, Problem> {
+    let answer = match call.segments()[..] {
+        [] => {
+            call.only(&Method::GET, "GET")?;
+            listing::names(call, "election", "elections").await
+        }
+        [election] => candidates(call, &call::name(election)?).await,
+        [election, "leader"] => leader(call, &call::name(election)?).await,
+        [election, "campaign"] => campaign(call, &call::name(election)?).await,
+        [election, "proclaim"] => proclaim(call, &call::name(election)?).await,
+        [election, "resign"] => resign(call, &call::name(election)?).await,
+        [election, "observe"] => {
+            return observe(call, &call::name(election)?).await;
+        }
+        _ => Err(call.no_route()),
+    };
+    answer.map(reply::whole)
+}
+
+async fn campaign(call: Call<'_>, election: &str) -> Result<Answer, Problem> {
+    call.only(&Method::POST, "POST")?;
+    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+    let body = call.payload.read().await?;
+    let asked: CampaignBody<'_> = body::parse_any(&body)?;
+    let lease = asked.lease.as_deref().map(id).transpose()?;
+    if lease.is_some() && asked.ttl.is_some() {
+        return Err(invalid("with a `lease` its own time counts: no `ttl`"));
+    }
+    let put = put_of(asked.value, &body)?;
+    let ask = Candidacy {
+        ttl_s: ttl(asked.ttl.unwrap_or(TTL_S_DEFAULT))?,
+        wait: Some(wait(asked.wait.unwrap_or(WAIT_S_MAX))?),
+        value: put.value,
+        content_type: put.content_type,
+        lease,
+    };
+    let name = call.idempotency_key(&body)?;
+    let elected = elections::campaign(call.router, election, &ask, name, deadline).await?;
+    Ok(reply::object_at(elected.revision, |object| {
+        object.bytes("key", "key64", &elected.key);
+        object.number("token", elected.token);
+        object.text("lease", &show(elected.lease));
+        if lease.is_none() {
+            object.number("ttl", ask.ttl_s);
+        }
+    }))
+}
+
+/// Text is text, all else JSON as it is written in the body.
+fn put_of(value: Option<&RawValue>, body: &Bytes) -> Result<Put, Problem> {
+    let (value, content_type) = match value {
+        None => (Bytes::new(), media::TEXT),
+        value => value::of((value, None), None, body)?,
+    };
+    Ok(Put {
+        value,
+        content_type: content_type.to_owned(),
+        ..Put::default()
+    })
+}
+
+async fn proclaim(call: Call<'_>, election: &str) -> Result<Answer, Problem> {
+    call.only(&Method::POST, "POST")?;
+    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+    let body = call.payload.read().await?;
+    let asked: CandidateBody<'_> = body::parse_any(&body)?;
+    let name = call.idempotency_key(&body)?;
+    let put = put_of(asked.value, &body)?;
+    let key = Bytes::from(asked.key);
+    let candidate = (&key, asked.token);
+    let proclaimed = elections::proclaim(call.router, election, candidate, put, name, deadline);
+    Ok(reply::true_at("proclaimed", proclaimed.await?))
+}
+
+async fn resign(call: Call<'_>, election: &str) -> Result<Answer, Problem> {
+    call.only(&Method::POST, "POST")?;
+    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+    let body = call.payload.read().await?;
+    let asked: CandidateBody<'_> = body::parse_any(&body)?;
+    let name = call.idempotency_key(&body)?;
+    let key = Bytes::from(asked.key);
+    let candidate = (&key, asked.token);
+    let resigned = elections::resign(call.router, election, candidate, name, deadline);
+    Ok(reply::true_at("resigned", resigned.await?))
+}
+
+async fn leader(call: Call<'_>, election: &str) -> Result<Answer, Problem> {
+    call.only(&Method::GET, "GET")?;
+    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+    let queue = elections::queue(election);
+    let (leader, revision) = elections::leader(call.router, &queue, deadline).await?;
+    let leader = leader.ok_or(Error::NoLeader)?;
+    Ok(reply::object_at(revision, |object| {
+        write_candidate(object, &leader);
+    }))
+}
+
+async fn candidates(call: Call<'_>, election: &str) -> Result<Answer, Problem> {
+    call.only(&Method::GET, "GET")?;
+    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+    let (candidates, revision) = elections::show(call.router, election, deadline).await?;
+    Ok(reply::object_at(revision, |object| {
+        object.text("election", election);
+        object.objects("candidates", &candidates, |object, candidate| {
+            write_candidate(object, candidate);
+        });
+    }))
+}
+
+fn write_candidate(object: &mut Object<'_>, candidate: &Leader) {
+    object.bytes("key", "key64", &candidate.key);
+    object.number("token", candidate.record.create_revision);
+    object.text("lease", &show(candidate.record.lease));
+    object.value(&candidate.record);
+    object.number("revision", candidate.record.mod_revision);
+}
+
+async fn observe(call: Call<'_>, election: &str) -> Result<Response<reply::Body>, Problem> {
+    call.only(&Method::GET, "GET")?;
+    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+    let observer = Observer::of(call.router, election, deadline).await?;
+    let mut frames = Frames::asked(call.parts);
+    // Whoever observes learns at once that nobody leads.
+    if !observer.has_news() {
+        frames.message("none", None, |_| {});
+    }
+    let answer = frames::respond(frames, None, call.shutdown, observer);
+    Ok(reply::streamed(answer))
+}
+
+impl Source for Observer {
+    async fn next(&mut self, frames: &mut Frames) -> Result<(), Problem> {
+        let (revision, leader) = Observer::next(self).await?;
+        let name = if leader.is_some() { "leader" } else { "none" };
+        frames.message(name, Some(revision.0), |object| {
+            if let Some(leader) = leader {
+                write_candidate(object, &leader);
+            }
+            object.number("at", revision.0);
+        });
+        Ok(())
+    }
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Problem {
+        let code = match error {
+            Error::Store(error) | Error::Ended(Ended::Store(error)) => return error.into(),
+            Error::Ended(Ended::LeaseNotFound) => Code::LeaseNotFound,
+            Error::Ended(Ended::Lost) => Code::SessionExpired,
+            Error::Ended(Ended::Late { .. }) => Code::NotAcquired,
+            Error::NotLeader => Code::NotLeading,
+            Error::NoLeader => Code::NoLeader,
+        };
+        Problem::new(code, error.to_string()).of_write()
+    }
+}

@@ -1,0 +1,233 @@
+//! `/v1/leases`: `POST {"ttl", "lease"}` grants one, `GET` lists them (`limit`, `after`), `POST …/keepalive
+//! {"leases"}` gives many all of their time again. `/v1/leases/{lease}`: `GET` (`keys`), `DELETE` ends it with all
+//! its keys, `POST …/keepalive`.
+//!
+//! Ids are 16 hexadecimal digits in a string: many a reader of JSON has no numbers of 64 bits.
+
+use std::time::Duration;
+
+use caucus_router::{LeaseError, LeaseStatus};
+use http::{Method, Response, StatusCode};
+use tokio::time::Instant;
+
+use crate::call::{Call, TIMEOUT};
+use crate::json::Object;
+use crate::lease::{id, show, ttl};
+use crate::openapi::{self, Operation, decimal, fields, range};
+use crate::problem::{Code, Problem};
+use crate::reply::{self, Answer};
+
+/// Leases of one listing, or of one keepalive.
+const LEASES_MAX: usize = 10_000;
+const LEASES_DEFAULT: usize = 1_000;
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "LeaseGrant")]
+struct GrantBody {
+    /// Seconds that it lives without a keepalive.
+    #[schemars(range(min = 1))]
+    ttl: i64,
+    /// An id of your own, 1 to 16 hexadecimal digits.
+    #[serde(default)]
+    lease: Option<String>,
+}
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "LeaseKeepalive")]
+struct KeepAliveBody {
+    leases: Vec<String>,
+}
+
+const LIST_PARAMS: &[&str] = &["timeout", "limit", "after"];
+const GET_PARAMS: &[&str] = &["timeout", "keys"];
+
+pub(crate) fn operations() -> Vec<Operation> {
+    const LEASES: &str = "/v1/leases";
+    const LEASE: &str = "/v1/leases/{lease}";
+    let (one, many) = ("/v1/leases/{lease}/keepalive", "/v1/leases/keepalive");
+    let alive = || fields().texts("lease").numbers("ttl").named("LeaseAlive");
+    let status = || {
+        fields()
+            .texts("lease")
+            .numbers("ttl revision")
+            .has("rest", decimal())
+    };
+    let all = fields()
+        .list("leases", status().named("Lease"))
+        .booleans("more");
+    let with_keys = status().list("keys?", fields().key());
+    vec![
+        openapi::get("list_leases", LEASES, "All leases")
+            .query(LIST_PARAMS)
+            .param("limit", range(1..=LEASES_MAX), "leases of a page")
+            .param(
+                "after",
+                crate::lease::schema(),
+                "the last lease of the page before",
+            )
+            .gives(200, all),
+        openapi::post("grant_lease", LEASES, "Grants a lease")
+            .query(TIMEOUT)
+            .takes::<GrantBody>()
+            .example(serde_json::json!({ "ttl": 60, "lease": "7" }))
+            .named()
+            .gives(201, fields().texts("lease").numbers("ttl revision"))
+            .fails(&[Code::LeaseExists]),
+        openapi::get("get_lease", LEASE, "One lease")
+            .query(GET_PARAMS)
+            .gives(200, with_keys.named("LeaseWithKeys"))
+            .fails(&[Code::LeaseNotFound]),
+        openapi::delete("revoke_lease", LEASE, "Ends a lease, with all its keys")
+            .query(TIMEOUT)
+            .done()
+            .fails(&[Code::LeaseNotFound]),
+        openapi::post("keep_lease_alive", one, "Gives a lease all its time again")
+            .query(TIMEOUT)
+            .gives(200, alive())
+            .fails(&[Code::LeaseNotFound]),
+        openapi::post(
+            "keep_leases_alive",
+            many,
+            "The same for many; one that has gone has `ttl` 0",
+        )
+        .query(TIMEOUT)
+        .takes::<KeepAliveBody>()
+        .gives(200, fields().list("leases", alive()))
+        .fails(&[Code::TooManyOperations]),
+    ]
+}
+
+pub(crate) async fn handle(call: Call<'_>) -> Result<Response<reply::Body>, Problem> {
+    let answer = match call.segments()[..] {
+        [] if call.method() == Method::GET => list(call).await,
+        [] => {
+            call.only(&Method::POST, "GET, POST")?;
+            grant(call).await
+        }
+        ["keepalive"] => {
+            call.only(&Method::POST, "POST")?;
+            keep_alive_many(call).await
+        }
+        [lease] => one(call, id(lease)?).await,
+        [lease, "keepalive"] => {
+            call.only(&Method::POST, "POST")?;
+            keep_alive(call, id(lease)?).await
+        }
+        _ => Err(call.no_route()),
+    };
+    answer.map(reply::whole)
+}
+
+async fn grant(mut call: Call<'_>) -> Result<Answer, Problem> {
+    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+    let (asked, body) = call.json::<GrantBody>().await?;
+    let ttl = ttl(asked.ttl)?;
+    let lease = asked.lease.as_deref().map(id).transpose()?;
+    let name = call.idempotency_key(&body)?;
+    let granted = call.router.grant(lease, ttl, name, deadline).await?;
+    let mut answer = reply::object(StatusCode::CREATED, |object| {
+        object.text("lease", &show(granted.id));
+        object.number("ttl", granted.ttl.as_secs());
+        object.number("revision", granted.revision.0);
+    });
+    reply::set_revision(answer.headers_mut(), granted.revision);
+    Ok(answer)
+}
+
+async fn list(call: Call<'_>) -> Result<Answer, Problem> {
+    let params = call.params(LIST_PARAMS)?;
+    let deadline = call.deadline(&params)?;
+    let limit = params.number("limit", 1..=LEASES_MAX)?;
+    let limit = limit.unwrap_or(LEASES_DEFAULT);
+    let after = params.text("after")?.map(id).transpose()?.unwrap_or(0);
+    let mut leases = call.router.leases(deadline).await?;
+    leases.retain(|lease| lease.id > after);
+    let more = leases.len() > limit;
+    leases.truncate(limit);
+    Ok(reply::object(StatusCode::OK, |object| {
+        object.objects("leases", &leases, |object, lease| {
+            write_status(object, lease);
+        });
+        object.boolean("more", more);
+    }))
+}
+
+async fn one(call: Call<'_>, lease: u64) -> Result<Answer, Problem> {
+    let router = call.router;
+    match *call.method() {
+        Method::GET => {
+            let params = call.params(GET_PARAMS)?;
+            let deadline = call.deadline(&params)?;
+            let status = router.lease(lease, deadline).await?;
+            let keys = match params.flag("keys")? {
+                true => Some(router.lease_keys(&status, deadline).await?),
+                false => None,
+            };
+            Ok(reply::object(StatusCode::OK, |object| {
+                write_status(object, &status);
+                if let Some(keys) = keys {
+                    object.objects("keys", keys, |object, key| {
+                        object.key(&key);
+                    });
+                }
+            }))
+        }
+        Method::DELETE => {
+            let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+            router.revoke(lease, deadline).await?;
+            Ok(reply::done_at(router.highest()))
+        }
+        _ => Err(Problem::method_not_allowed("GET, DELETE")),
+    }
+}
+
+async fn keep_alive(call: Call<'_>, lease: u64) -> Result<Answer, Problem> {
+    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+    let ttl = call.router.keep_alive(lease, deadline).await?;
+    Ok(reply::object(StatusCode::OK, |object| {
+        write_alive(object, lease, Some(ttl))
+    }))
+}
+
+async fn keep_alive_many(mut call: Call<'_>) -> Result<Answer, Problem> {
+    let deadline: Instant = call.deadline(&call.params(TIMEOUT)?)?;
+    let (asked, _) = call.json::<KeepAliveBody>().await?;
+    if asked.leases.len() > LEASES_MAX {
+        return Err(Problem::new(
+            Code::TooManyOperations,
+            format!("at most {LEASES_MAX} leases at a time"),
+        ));
+    }
+    let ids: Result<Vec<u64>, Problem> = asked.leases.iter().map(|lease| id(lease)).collect();
+    let alive = call.router.keep_all_alive(ids?, deadline).await?;
+    Ok(reply::object(StatusCode::OK, |object| {
+        object.objects("leases", alive, |object, (lease, ttl)| {
+            write_alive(object, lease, ttl);
+        });
+    }))
+}
+
+/// A lease that has gone has no time.
+fn write_alive(object: &mut Object<'_>, lease: u64, ttl: Option<Duration>) {
+    object.text("lease", &show(lease));
+    object.number("ttl", ttl.map_or(0, |ttl| ttl.as_secs()));
+}
+
+fn write_status(object: &mut Object<'_>, lease: &LeaseStatus) {
+    object.text("lease", &show(lease.id));
+    object.number("ttl", lease.ttl.as_secs());
+    object.decimal("rest", lease.rest.as_secs_f64());
+    object.number("revision", lease.grant.0);
+}
+
+impl From<LeaseError> for Problem {
+    fn from(error: LeaseError) -> Problem {
+        match error {
+            LeaseError::Store(error) => error.into(),
+            LeaseError::NotFound => Problem::new(Code::LeaseNotFound, error.to_string()),
+            LeaseError::Exists => Problem::new(Code::LeaseExists, error.to_string()),
+        }
+    }
+}

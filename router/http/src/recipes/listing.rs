@@ -1,0 +1,70 @@
+//! The names of all things of a kind.
+
+use bytes::Bytes;
+use caucus_api::range::prefix_end;
+use caucus_ring::Revision;
+use caucus_router::Listing;
+
+use crate::call::Call;
+use crate::json;
+use crate::key::percent_decode;
+use crate::openapi::{self, Fields, Operation, fields, range, text};
+use crate::problem::Problem;
+use crate::reply::{self, Answer};
+
+/// Names of one page.
+const NAMES_MAX: usize = 10_000;
+const NAMES_DEFAULT: usize = 1_000;
+
+/// Of [`names`].
+pub(super) const PARAMS: &[&str] = &["timeout", "limit", "after"];
+
+/// The operation that lists names; `field` as of [`names`].
+pub(super) fn operation(id: &'static str, path: &'static str, field: &str) -> Operation {
+    openapi::get(id, path, "The names in use")
+        .query(PARAMS)
+        .param("limit", range(1..=NAMES_MAX), "names of a page")
+        .gives(200, listed(field))
+}
+
+/// As [`names`] answers.
+pub(super) fn listed(field: &str) -> Fields {
+    fields().list(field, text()).booleans("more")
+}
+
+/// `GET /v1/{kinds}`: the names of those that have keys, in the order of their keys; a page of them, after the
+/// name `after`.
+pub(super) async fn names(call: Call<'_>, kind: &str, field: &str) -> Result<Answer, Problem> {
+    let params = call.params(PARAMS)?;
+    let deadline = call.deadline(&params)?;
+    let limit = params.number("limit", 1..=NAMES_MAX)?;
+    let all: Bytes = format!("/@{kind}/").into();
+    let start = match params.text("after")? {
+        Some(after) => {
+            let last = caucus_recipes::directory(kind, after);
+            prefix_end(&last).unwrap_or_default()
+        }
+        None => all.clone(),
+    };
+    let listing = Listing {
+        start,
+        end: prefix_end(&all).unwrap_or_default(),
+        limit: limit.unwrap_or(NAMES_DEFAULT),
+        keys_only: true,
+        delimiter: Bytes::from_static(b"/"),
+        prefix_length: all.len(),
+        ..Listing::default()
+    };
+    let page = call.router.list(&listing, Revision(0), deadline).await?;
+    let names = page.items.iter().filter_map(|item| {
+        let name = item.key.strip_prefix(&all[..])?;
+        let name = std::str::from_utf8(name.strip_suffix(b"/")?).ok()?;
+        String::from_utf8(percent_decode(name).ok()?.into_owned()).ok()
+    });
+    Ok(reply::object_at(page.revision, |object| {
+        json::array(object.field(field), names, |out, name| {
+            json::text(out, &name);
+        });
+        object.boolean("more", page.next.is_some());
+    }))
+}

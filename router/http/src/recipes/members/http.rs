@@ -1,0 +1,249 @@
+//! `/v1/members/{group}`: the members of somebody's own cluster. `GET` lists them in the order in which they joined,
+//! `POST {"ttl", "id", "metadata", "lease"}` joins, `GET …/watch` is a stream of who comes, changes and goes. `PUT
+//! …/{id} {"metadata"}` changes what others know of a member, `DELETE …/{id}` lets it leave; with `joined` only
+//! the one that joined then. `GET /v1/members` lists the groups.
+
+use caucus_recipes::Written;
+use caucus_recipes::members::{self, Error, Event, Joining, Member, Watch};
+use http::{Method, Response, StatusCode};
+
+use crate::body::or_default;
+use crate::call::{self, Call, TIMEOUT};
+use crate::frames::{self, Frames, Source};
+use crate::json::Object;
+use crate::lease::{id, show, ttl};
+use crate::media;
+use crate::openapi::{self, Operation, fields, message};
+use crate::problem::{Code, Problem, invalid};
+use crate::recipes::listing;
+use crate::reply::{self, Answer};
+
+/// Without a word about it.
+const TTL_S_DEFAULT: i64 = 10;
+/// Bytes of a member's metadata.
+const METADATA_BYTES_MAX: usize = 64 << 10;
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "MemberJoin")]
+struct JoinBody {
+    /// Without it the member gets one.
+    #[serde(default)]
+    id: Option<String>,
+    /// Seconds that it stays without a keepalive of its lease, 10 if it is missing.
+    #[serde(default)]
+    ttl: Option<i64>,
+    /// What others see.
+    #[serde(default, deserialize_with = "or_default")]
+    metadata: Written,
+    #[serde(default)]
+    lease: Option<String>,
+}
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "MemberChange")]
+struct ChangeBody {
+    metadata: Written,
+}
+
+const ONE_PARAMS: &[&str] = &["timeout", "joined"];
+
+/// As [`write_member`] writes it.
+fn member() -> openapi::Fields {
+    let member = fields().texts("id lease").numbers("joined changed");
+    member.has("metadata", serde_json::json!({}))
+}
+
+pub(crate) fn operations() -> Vec<Operation> {
+    const CLUSTER: &str = "/v1/members/{cluster}";
+    const MEMBER: &str = "/v1/members/{cluster}/{member}";
+    let all = || fields().list("members", member().named("Member"));
+    let about = |event| message(event, member().numbers("revision"));
+    let messages = [
+        message("members", all().numbers("revision")),
+        about("joined"),
+        about("changed"),
+        about("left"),
+    ];
+    let watch = "/v1/members/{cluster}/watch";
+    vec![
+        listing::operation("list_member_clusters", "/v1/members", "groups"),
+        openapi::get(
+            "list_members",
+            CLUSTER,
+            "All members, in the order in which they joined",
+        )
+        .query(TIMEOUT)
+        .gives(200, all()),
+        openapi::post("join", CLUSTER, "Joins")
+            .query(TIMEOUT)
+            .takes::<JoinBody>()
+            .example(serde_json::json!({ "id": "example", "ttl": 60, "metadata": { "zone": "a" } }))
+            .named()
+            .gives(201, member().named("Member"))
+            .fails(&[Code::Exists, Code::LeaseNotFound]),
+        openapi::get(
+            "watch_members",
+            watch,
+            "A stream of who joined, changed and left",
+        )
+        .query(TIMEOUT)
+        .streams(messages),
+        openapi::put(
+            "change_member",
+            MEMBER,
+            "Changes what others know of a member",
+        )
+        .query(ONE_PARAMS)
+        .takes::<ChangeBody>()
+        .named()
+        .done()
+        .fails(&[Code::MemberNotFound]),
+        openapi::delete("leave", MEMBER, "Leaves")
+            .query(ONE_PARAMS)
+            .named()
+            .done()
+            .fails(&[Code::MemberNotFound]),
+    ]
+}
+
+pub(crate) async fn handle(call: Call<'_>) -> Result<Response<reply::Body>, Problem> {
+    let answer = match call.segments()[..] {
+        [] => {
+            call.only(&Method::GET, "GET")?;
+            listing::names(call, "member", "groups").await
+        }
+        [group] if call.method() == Method::GET => list(call, &call::name(group)?).await,
+        [group] => {
+            call.only(&Method::POST, "GET, POST")?;
+            join(call, &call::name(group)?).await
+        }
+        [group, "watch"] if call.method() == Method::GET => {
+            return watch(call, &call::name(group)?).await;
+        }
+        [group, member] => one(call, &call::name(group)?, &call::name(member)?).await,
+        _ => Err(call.no_route()),
+    };
+    answer.map(reply::whole)
+}
+
+async fn join(mut call: Call<'_>, group: &str) -> Result<Answer, Problem> {
+    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+    let (asked, body) = call.json::<JoinBody>().await?;
+    let lease = asked.lease.as_deref().map(id).transpose()?;
+    if lease.is_some() && asked.ttl.is_some() {
+        return Err(invalid("with a `lease` its own time counts: no `ttl`"));
+    }
+    if let Some(id) = &asked.id {
+        call::check_name(id)?;
+    }
+    check_metadata(&asked.metadata)?;
+    let joining = Joining {
+        id: asked.id,
+        metadata: asked.metadata,
+        ttl_s: ttl(asked.ttl.unwrap_or(TTL_S_DEFAULT))?,
+        lease,
+    };
+    let name = call.idempotency_key(&body)?;
+    let joined = members::join(call.router, group, &joining, name, deadline).await;
+    let (member, revision) = joined?;
+    let mut answer = reply::object_at(revision, |object| write_member(object, &member));
+    *answer.status_mut() = StatusCode::CREATED;
+    Ok(answer)
+}
+
+pub(crate) fn check_metadata(metadata: &Written) -> Result<(), Problem> {
+    if metadata.get().len() > METADATA_BYTES_MAX {
+        return Err(invalid(format!(
+            "`metadata` has at most {METADATA_BYTES_MAX} bytes"
+        )));
+    }
+    let readable = media::check_readable(metadata.get());
+    readable.map_err(|why| invalid(format!("`metadata`: {why}")))
+}
+
+async fn list(call: Call<'_>, group: &str) -> Result<Answer, Problem> {
+    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+    let (members, revision) = members::list(call.router, group, deadline).await?;
+    Ok(reply::object_at(revision, |object| {
+        object.objects("members", &members, |object, member| {
+            write_member(object, member);
+        });
+    }))
+}
+
+async fn one(mut call: Call<'_>, group: &str, member: &str) -> Result<Answer, Problem> {
+    let params = call.params(ONE_PARAMS)?;
+    let deadline = call.deadline(&params)?;
+    let joined = params.number("joined", 1..=usize::MAX >> 1)?;
+    let joined = joined.map(|joined| joined as u64);
+    let router = call.router;
+    let revision = match *call.method() {
+        Method::PUT => {
+            let (asked, body) = call.json::<ChangeBody>().await?;
+            check_metadata(&asked.metadata)?;
+            let name = call.idempotency_key(&body)?;
+            let metadata = &asked.metadata;
+            members::change(router, group, member, joined, metadata, name, deadline).await?
+        }
+        Method::DELETE => {
+            let name = call.idempotency_key(b"")?;
+            members::leave(router, group, member, joined, name, deadline).await?
+        }
+        _ => return Err(Problem::method_not_allowed("PUT, DELETE")),
+    };
+    Ok(reply::done_at(revision))
+}
+
+fn write_member(object: &mut Object<'_>, member: &Member) {
+    object.text("id", &member.id);
+    object.json("metadata", member.metadata.get());
+    object.text("lease", &show(member.lease));
+    object.number("joined", member.joined);
+    object.number("changed", member.changed);
+}
+
+async fn watch(call: Call<'_>, group: &str) -> Result<Response<reply::Body>, Problem> {
+    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+    let watch = Watch::open(call.router, group, deadline).await?;
+    let mut frames = Frames::asked(call.parts);
+    let (members, revision) = (watch.members(), watch.revision().0);
+    frames.message("members", Some(revision), |object| {
+        object.objects("members", &members, write_member);
+        object.number("revision", revision);
+    });
+    let answer = frames::respond(frames, None, call.shutdown, watch);
+    Ok(reply::streamed(answer))
+}
+
+impl Source for Watch {
+    async fn next(&mut self, frames: &mut Frames) -> Result<(), Problem> {
+        let events = Watch::next(self).await?;
+        let revision = self.revision().0;
+        for event in &events {
+            let (name, member) = match event {
+                Event::Joined(member) => ("joined", member),
+                Event::Changed(member) => ("changed", member),
+                Event::Left(member) => ("left", member),
+            };
+            frames.message(name, Some(revision), |object| {
+                write_member(object, member);
+                object.number("revision", revision);
+            });
+        }
+        Ok(())
+    }
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Problem {
+        let code = match error {
+            Error::Store(error) => return error.into(),
+            Error::LeaseNotFound => Code::LeaseNotFound,
+            Error::Exists => Code::Exists,
+            Error::NotFound => Code::MemberNotFound,
+        };
+        Problem::new(code, error.to_string()).of_write()
+    }
+}

@@ -1,0 +1,363 @@
+//! `/v1/services/{name}`: `GET` lists its instances (`healthy`, `tag`), `GET …/watch` is a stream of all of them at each
+//! change. `/v1/services/{name}/{id}`: `PUT {"address", "port", "tags", "metadata", "ttl", "critical_after",
+//! "check", "status"}` registers an instance, `GET`, `DELETE`, and `POST …/heartbeat {"status", "note"}` shows that
+//! it lives. `GET /v1/services` lists the services. `note` says why an instance is as it is, also while it is
+//! critical.
+
+use caucus_recipes::Written;
+use caucus_recipes::services::check::can_be_asked;
+use caucus_recipes::services::{
+    self, Check, Error, Health, Instance, Probe, Registered, Status, Watch,
+};
+use http::{Method, Response};
+
+use crate::body::or_default;
+use crate::call::{self, Call, TIMEOUT};
+use crate::frames::{self, Frames, Source};
+use crate::json::{self, Object};
+use crate::lease::ttl;
+use crate::openapi::{self, Operation, fields, message, text, word};
+use crate::problem::{Code, Problem, invalid};
+use crate::recipes::listing;
+use crate::recipes::members::http::check_metadata;
+use crate::reply::{self, Answer};
+
+/// Without a word about it.
+const TTL_S_DEFAULT: i64 = 30;
+/// Tags of an instance, and bytes of each, of its address and of a note.
+const TAGS_MAX: usize = 64;
+const TEXT_BYTES_MAX: usize = 1024;
+/// Seconds between two checks.
+const INTERVAL_S_MAX: u64 = 3600;
+/// A check's instance is critical only after so many checks are missing.
+const MISSING_MAX: u64 = 3;
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "ServiceRegister")]
+struct RegisterBody {
+    /// A name or an IP address.
+    address: String,
+    port: u16,
+    #[serde(default, deserialize_with = "or_default")]
+    tags: Vec<String>,
+    #[serde(default, deserialize_with = "or_default")]
+    metadata: Written,
+    /// Seconds without a heartbeat until it is critical, 30 if it is missing; none with a `check`.
+    #[serde(default)]
+    ttl: Option<i64>,
+    /// Seconds of being critical until it is removed.
+    #[serde(default)]
+    critical_after: Option<u64>,
+    /// The nodes ask it how it is.
+    #[serde(default)]
+    check: Option<CheckBody>,
+    #[serde(default)]
+    status: Option<Status>,
+}
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "ServiceCheck")]
+struct CheckBody {
+    /// A path: a status of 200 to 299 is well, 429 a warning.
+    #[serde(default)]
+    http: Option<String>,
+    /// Or a port that is to accept connections.
+    #[serde(default)]
+    tcp: Option<u16>,
+    /// Seconds between two checks.
+    interval: u64,
+    #[serde(default)]
+    timeout: Option<u64>,
+}
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "ServiceHeartbeat")]
+struct HeartbeatBody {
+    #[serde(default)]
+    status: Option<Status>,
+    #[serde(default, deserialize_with = "or_default")]
+    note: String,
+}
+
+const LIST_PARAMS: &[&str] = &["timeout", "healthy", "tag"];
+
+/// As [`write_instance`] writes it.
+fn described() -> serde_json::Value {
+    let check = fields().texts("http?").numbers("tcp? interval timeout");
+    fields()
+        .texts("id address note")
+        .numbers("port ttl critical_after? revision")
+        .list("tags", text())
+        .has("metadata", serde_json::json!({}))
+        .has("status", word("passing warning critical"))
+        .has("check?", check)
+        .named("Instance")
+}
+
+pub(crate) fn operations() -> Vec<Operation> {
+    const SERVICE: &str = "/v1/services/{service}";
+    const INSTANCE: &str = "/v1/services/{service}/{instance}";
+    let (beat, watch) = (
+        "/v1/services/{service}/{instance}/heartbeat",
+        "/v1/services/{service}/watch",
+    );
+    let all = || fields().list("instances", described());
+    vec![
+        listing::operation("list_services", "/v1/services", "services"),
+        openapi::get("list_instances", SERVICE, "The instances of a service")
+            .query(LIST_PARAMS)
+            .gives(200, all()),
+        openapi::get(
+            "watch_instances",
+            watch,
+            "A stream of all instances, at each change",
+        )
+        .query(TIMEOUT)
+        .streams([message("instances", all().numbers("revision"))]),
+        openapi::get("get_instance", INSTANCE, "One instance")
+            .query(TIMEOUT)
+            .gives(200, described())
+            .fails(&[Code::InstanceNotFound]),
+        openapi::put("register_instance", INSTANCE, "Registers an instance")
+            .query(TIMEOUT)
+            .takes::<RegisterBody>()
+            .example(serde_json::json!({ "address": "127.0.0.1", "port": 7400, "tags": ["blue"] }))
+            .done(),
+        openapi::delete("remove_instance", INSTANCE, "Removes an instance")
+            .query(TIMEOUT)
+            .done()
+            .fails(&[Code::InstanceNotFound]),
+        openapi::post("heartbeat", beat, "Shows that an instance lives")
+            .query(TIMEOUT)
+            .takes::<HeartbeatBody>()
+            .done()
+            .fails(&[Code::InstanceNotFound]),
+    ]
+}
+
+pub(crate) async fn handle(call: Call<'_>) -> Result<Response<reply::Body>, Problem> {
+    let answer = match call.segments()[..] {
+        [] => {
+            call.only(&Method::GET, "GET")?;
+            listing::names(call, "service", "services").await
+        }
+        [service] => {
+            call.only(&Method::GET, "GET")?;
+            list(call, &call::name(service)?).await
+        }
+        [service, "watch"] if call.method() == Method::GET => {
+            return watch(call, &call::name(service)?).await;
+        }
+        [service, id] => one(call, &call::name(service)?, &call::name(id)?).await,
+        [service, id, "heartbeat"] => {
+            call.only(&Method::POST, "POST")?;
+            heartbeat(call, &call::name(service)?, &call::name(id)?).await
+        }
+        _ => Err(call.no_route()),
+    };
+    answer.map(reply::whole)
+}
+
+fn instance(asked: RegisterBody) -> Result<(Instance, Health), Problem> {
+    let fits = |text: &String| (1..=TEXT_BYTES_MAX).contains(&text.len());
+    let all_fit = fits(&asked.address) && asked.tags.iter().all(fits);
+    if !all_fit || asked.tags.len() > TAGS_MAX {
+        return Err(invalid(format!(
+            "an address and a tag have 1 to {TEXT_BYTES_MAX} bytes, and there are at most {TAGS_MAX} tags"
+        )));
+    }
+    check_metadata(&asked.metadata)?;
+    let check = asked.check.map(check).transpose()?;
+    if check.is_some() && !can_be_asked(&asked.address) {
+        return Err(invalid(
+            "`address` is a name or an IP address, so that it can be checked: without `http://`, port and spaces",
+        ));
+    }
+    let ttl = match (&check, asked.ttl) {
+        (None, given) => ttl(given.unwrap_or(TTL_S_DEFAULT))?,
+        (Some(check), None) => MISSING_MAX * (check.interval + check.timeout),
+        (Some(_), Some(_)) => return Err(invalid("with a `check` there is no `ttl`")),
+    };
+    // Nobody knows yet how it is: with a check that is found out, without one it says so itself by coming.
+    let status = asked.status.unwrap_or(match check {
+        Some(_) => Status::Critical,
+        None => Status::Passing,
+    });
+    let instance = Instance {
+        address: asked.address,
+        port: asked.port,
+        tags: asked.tags,
+        metadata: asked.metadata,
+        ttl,
+        critical_after: asked.critical_after,
+        check,
+    };
+    let note = match (&instance.check, asked.status) {
+        (Some(_), None) => "not checked yet",
+        (_, _) => "",
+    };
+    let health = Health {
+        status,
+        note: note.to_owned(),
+    };
+    Ok((instance, health))
+}
+
+fn check(asked: CheckBody) -> Result<Check, Problem> {
+    let probe = match (asked.http, asked.tcp) {
+        (Some(path), None) if is_path(&path) => Probe::Http(path),
+        (None, Some(port)) if port > 0 => Probe::Tcp(port),
+        (_, _) => {
+            return Err(invalid(
+                "a check has either `http`, a path that begins with `/`, or `tcp`, a port",
+            ));
+        }
+    };
+    let timeout = asked.timeout.unwrap_or(asked.interval.min(2));
+    let fits = (1..=INTERVAL_S_MAX).contains(&asked.interval);
+    if !fits || !(1..=asked.interval).contains(&timeout) {
+        return Err(invalid(format!(
+            "`interval` is 1 to {INTERVAL_S_MAX} seconds, `timeout` 1 to `interval`"
+        )));
+    }
+    Ok(Check {
+        probe,
+        interval: asked.interval,
+        timeout,
+    })
+}
+
+fn is_path(path: &str) -> bool {
+    path.starts_with('/')
+        && path.len() <= TEXT_BYTES_MAX
+        && path.bytes().all(|b| b.is_ascii_graphic())
+}
+
+async fn one(mut call: Call<'_>, service: &str, id: &str) -> Result<Answer, Problem> {
+    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+    let router = call.router;
+    match *call.method() {
+        Method::PUT => {
+            let (asked, _) = call.json::<RegisterBody>().await?;
+            let (instance, health) = instance(asked)?;
+            let done = services::register(router, service, id, &instance, &health, deadline);
+            Ok(reply::done_at(done.await?))
+        }
+        Method::DELETE => {
+            let revision = services::deregister(router, service, id, deadline).await?;
+            Ok(reply::done_at(revision))
+        }
+        Method::GET => {
+            let (all, revision) = services::show(router, service, deadline).await?;
+            let found = all.into_iter().find(|instance| instance.id == id);
+            let found = found.ok_or(Error::NotFound)?;
+            Ok(reply::object_at(revision, |object| {
+                write_instance(object, &found)
+            }))
+        }
+        _ => Err(Problem::method_not_allowed("GET, PUT, DELETE")),
+    }
+}
+
+async fn heartbeat(mut call: Call<'_>, service: &str, id: &str) -> Result<Answer, Problem> {
+    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+    let (asked, _) = call.json::<HeartbeatBody>().await?;
+    if asked.note.len() > TEXT_BYTES_MAX {
+        return Err(invalid(format!(
+            "`note` has at most {TEXT_BYTES_MAX} bytes"
+        )));
+    }
+    let health = Health {
+        status: asked.status.unwrap_or(Status::Passing),
+        note: asked.note,
+    };
+    let revision = services::heartbeat(call.router, service, id, &health, deadline).await?;
+    Ok(reply::done_at(revision))
+}
+
+async fn list(call: Call<'_>, service: &str) -> Result<Answer, Problem> {
+    let params = call.params(LIST_PARAMS)?;
+    let deadline = call.deadline(&params)?;
+    let healthy = params.flag("healthy")?;
+    let tag = params.text("tag")?;
+    let (mut all, revision) = services::show(call.router, service, deadline).await?;
+    all.retain(|found| !healthy || found.health.status != Status::Critical);
+    if let Some(tag) = tag {
+        all.retain(|found| found.instance.tags.iter().any(|has| has == tag));
+    }
+    Ok(reply::object_at(revision, |object| {
+        object.objects("instances", &all, write_instance);
+    }))
+}
+
+fn write_instance(object: &mut Object<'_>, found: &Registered) {
+    let Registered {
+        id,
+        instance,
+        health,
+        revision,
+    } = found;
+    object.text("id", id);
+    object.text("address", &instance.address);
+    object.number("port", u64::from(instance.port));
+    json::array(object.field("tags"), &instance.tags, |out, tag| {
+        json::text(out, tag);
+    });
+    object.json("metadata", instance.metadata.get());
+    object.text("status", health.status.name());
+    object.text("note", &health.note);
+    object.number("ttl", instance.ttl);
+    if let Some(after) = instance.critical_after {
+        object.number("critical_after", after);
+    }
+    if let Some(check) = &instance.check {
+        let mut inner = Object::begin(object.field("check"));
+        match &check.probe {
+            Probe::Http(path) => inner.text("http", path),
+            Probe::Tcp(port) => inner.number("tcp", u64::from(*port)),
+        }
+        inner.number("interval", check.interval);
+        inner.number("timeout", check.timeout);
+        inner.end();
+    }
+    object.number("revision", *revision);
+}
+
+async fn watch(call: Call<'_>, service: &str) -> Result<Response<reply::Body>, Problem> {
+    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+    let watch = Watch::open(call.router, service, deadline).await?;
+    let mut frames = Frames::asked(call.parts);
+    write_all(&mut frames, &watch);
+    let answer = frames::respond(frames, None, call.shutdown, watch);
+    Ok(reply::streamed(answer))
+}
+
+fn write_all(frames: &mut Frames, watch: &Watch) {
+    let (instances, revision) = watch.instances();
+    frames.message("instances", Some(revision.0), |object| {
+        object.objects("instances", &instances, write_instance);
+        object.number("revision", revision.0);
+    });
+}
+
+impl Source for Watch {
+    async fn next(&mut self, frames: &mut Frames) -> Result<(), Problem> {
+        self.changed().await?;
+        write_all(frames, self);
+        Ok(())
+    }
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Problem {
+        let code = match error {
+            Error::Store(error) => return error.into(),
+            Error::NotFound => Code::InstanceNotFound,
+            Error::Contended => Code::Busy,
+        };
+        Problem::new(code, error.to_string()).of_write()
+    }
+}

@@ -1,0 +1,217 @@
+//! Durable consumers.
+
+use std::time::Duration;
+
+use caucus_api::limits::PAGE_BYTES_MAX;
+use caucus_recipes::topics::{self, Begin, Consumer, Error, MESSAGES_MAX};
+use http::{Method, StatusCode};
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::begin_of;
+use super::messages::{PAGE_MAX, page_answer, write_message};
+use crate::body::or_default;
+use crate::call::{self, Call, TIMEOUT, wait};
+use crate::json::Object;
+use crate::problem::{Problem, invalid};
+use crate::reply::{self, Answer};
+
+/// Seconds that messages may be with a member.
+const VISIBLE_S_MAX: f64 = 43_200.0;
+const VISIBLE_S_DEFAULT: f64 = 30.0;
+/// Messages of a page.
+const PAGE_DEFAULT: usize = 100;
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "ConsumerMake")]
+pub(super) struct ConsumerBody {
+    /// `first`, `last` or an offset.
+    #[serde(default)]
+    from: Value,
+    /// Each message goes to one member.
+    #[serde(default, deserialize_with = "or_default")]
+    shared: bool,
+}
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "ConsumerAck")]
+pub(super) struct AckBody {
+    /// All up to this one; of a shared consumer this one.
+    #[serde(default)]
+    offset: Option<u64>,
+    #[serde(default)]
+    from: Option<u64>,
+    #[serde(default)]
+    to: Option<u64>,
+}
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "ConsumerSeek")]
+pub(super) struct SeekBody {
+    offset: u64,
+}
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "ConsumerFetch")]
+pub(super) struct FetchBody {
+    /// Who takes them.
+    member: String,
+    /// How many at most, 1 if it is missing.
+    #[serde(default)]
+    count: Option<usize>,
+    /// Seconds until others get what isn't acknowledged, 30 if it is missing.
+    #[serde(default)]
+    visible: Option<f64>,
+    /// Seconds to wait for messages.
+    #[serde(default, deserialize_with = "or_default")]
+    wait: f64,
+}
+
+pub(super) const PAGE_PARAMS: &[&str] = &["timeout", "limit"];
+
+pub(super) async fn list(call: Call<'_>, topic: &str) -> Result<Answer, Problem> {
+    call.only(&Method::GET, "GET")?;
+    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+    let (consumers, next) = topics::consumers(call.router, topic, deadline).await?;
+    Ok(reply::object_at(call.router.highest(), |object| {
+        object.objects("consumers", &consumers, |object, (name, consumer)| {
+            write_consumer(object, name, consumer, next);
+        });
+    }))
+}
+
+fn write_consumer(object: &mut Object<'_>, name: &str, consumer: &Consumer, next: u64) {
+    object.text("consumer", name);
+    object.boolean("shared", consumer.shared);
+    object.number("acked", consumer.acked);
+    object.number("lag", consumer.lag(next));
+    if consumer.shared {
+        object.number("pending", consumer.pending());
+    }
+}
+
+pub(super) async fn one(mut call: Call<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
+    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+    let router = call.router;
+    match *call.method() {
+        Method::GET => {
+            let (consumer, next) = topics::consumer(router, topic, name, deadline).await?;
+            Ok(shown(&call, name, &consumer, next))
+        }
+        Method::PUT => {
+            let (asked, _) = call.json::<ConsumerBody>().await?;
+            let from = match &asked.from {
+                Value::Null => Begin::First,
+                Value::String(text) => begin_of(text.as_bytes())?,
+                other => begin_of(other.to_string().as_bytes())?,
+            };
+            let made = topics::create_consumer(router, topic, name, from, asked.shared, deadline);
+            let (consumer, next) = made.await?;
+            let mut answer = shown(&call, name, &consumer, next);
+            *answer.status_mut() = StatusCode::CREATED;
+            Ok(answer)
+        }
+        Method::DELETE => {
+            topics::remove_consumer(router, topic, name, deadline).await?;
+            Ok(reply::empty(StatusCode::NO_CONTENT))
+        }
+        _ => Err(Problem::method_not_allowed("GET, PUT, DELETE")),
+    }
+}
+
+fn shown(call: &Call<'_>, name: &str, consumer: &Consumer, next: u64) -> Answer {
+    reply::object_at(call.router.highest(), |object| {
+        write_consumer(object, name, consumer, next);
+    })
+}
+
+/// The work of a consumer.
+pub(super) async fn work(
+    call: Call<'_>,
+    topic: &str,
+    name: &str,
+    what: &str,
+) -> Result<Answer, Problem> {
+    match what {
+        "messages" => messages(call, topic, name).await,
+        "ack" => ack(call, topic, name).await,
+        "seek" => seek(call, topic, name).await,
+        "fetch" => fetch(call, topic, name).await,
+        _ => Err(call.no_route()),
+    }
+}
+
+async fn messages(call: Call<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
+    call.only(&Method::GET, "GET")?;
+    let params = call.params(PAGE_PARAMS)?;
+    let deadline = call.deadline(&params)?;
+    let limit = params.number("limit", 1..=PAGE_MAX)?;
+    let (consumer, _) = topics::consumer(call.router, topic, name, deadline).await?;
+    if consumer.shared {
+        return Err(Error::Kind("a shared consumer's messages are fetched").into());
+    }
+    let from = Begin::Offset(consumer.acked);
+    let limit = limit.unwrap_or(PAGE_DEFAULT);
+    let (messages, after, next) =
+        topics::page(call.router, topic, from, (limit, PAGE_BYTES_MAX), deadline).await?;
+    Ok(page_answer(&messages, after, next, call.router.highest()))
+}
+
+async fn ack(mut call: Call<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
+    let (asked, _, deadline) = call.post::<AckBody>().await?;
+    let range = match (asked.offset, asked.from, asked.to) {
+        (Some(offset), None, None) => (offset, offset.saturating_add(1)),
+        (None, Some(from), Some(to)) if from <= to => (from, to.saturating_add(1)),
+        _ => {
+            return Err(invalid(
+                "either an `offset` or the first and the last offset, `from` and `to`, are acknowledged",
+            ));
+        }
+    };
+    let consumer = topics::ack(call.router, topic, name, range, deadline).await?;
+    Ok(acked(&call, &consumer))
+}
+
+async fn seek(mut call: Call<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
+    let (asked, _, deadline) = call.post::<SeekBody>().await?;
+    let consumer = topics::seek(call.router, topic, name, asked.offset, deadline).await?;
+    Ok(acked(&call, &consumer))
+}
+
+fn acked(call: &Call<'_>, consumer: &Consumer) -> Answer {
+    reply::object_at(call.router.highest(), |object| {
+        object.number("acked", consumer.acked);
+    })
+}
+
+async fn fetch(mut call: Call<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
+    call.only(&Method::POST, "POST")?;
+    call.params(TIMEOUT)?;
+    let (asked, _) = call.json::<FetchBody>().await?;
+    call::check_name(&asked.member)?;
+    let count = asked.count.unwrap_or(1);
+    if !(1..=MESSAGES_MAX).contains(&count) {
+        return Err(invalid(format!(
+            "`count` is a number from 1 to {MESSAGES_MAX}"
+        )));
+    }
+    let seconds = asked.visible.unwrap_or(VISIBLE_S_DEFAULT);
+    let visible = Duration::try_from_secs_f64(seconds).ok();
+    let visible = visible.filter(|_| (0.1..=VISIBLE_S_MAX).contains(&seconds));
+    let visible = visible.ok_or_else(|| {
+        invalid(format!(
+            "`visible` is a number of seconds from 0.1 to {VISIBLE_S_MAX}"
+        ))
+    })?;
+    let until = Instant::now() + wait(asked.wait)?;
+    let ask = (&asked.member[..], count as u64, visible);
+    let fetched = topics::fetch(call.router, topic, name, ask, until).await?;
+    Ok(reply::object_at(call.router.highest(), |object| {
+        object.objects("messages", &fetched.messages, write_message);
+        object.number("times", u64::from(fetched.times));
+    }))
+}

@@ -1,0 +1,173 @@
+//! The operations, as the API's description has them.
+
+use serde_json::{Value, json};
+
+use super::{TopicBody, consumers, messages, stream};
+use crate::call::TIMEOUT;
+use crate::openapi::{self, Fields, Operation, fields, message, range, text};
+use crate::problem::Code;
+use crate::recipes::listing;
+
+pub(crate) fn operations() -> Vec<Operation> {
+    let mut operations = of_topics();
+    operations.extend(of_messages());
+    operations.extend(of_consumers());
+    operations.extend(of_their_work());
+    operations
+}
+
+fn of_topics() -> Vec<Operation> {
+    const TOPIC: &str = "/v1/topics/{topic}";
+    let kept = fields().numbers("messages_max? bytes_max? age_seconds_max?");
+    let status = || {
+        let status = fields().texts("topic").numbers("first next bytes");
+        status.has("retention", kept.clone()).named("Topic")
+    };
+    vec![
+        listing::operation("list_topics", "/v1/topics", "topics"),
+        openapi::get(
+            "get_topic",
+            TOPIC,
+            "The offsets of a topic, and what is kept",
+        )
+        .query(TIMEOUT)
+        .gives(200, status()),
+        openapi::put("set_topic", TOPIC, "Says what is kept")
+            .query(TIMEOUT)
+            .takes::<TopicBody>()
+            .gives(200, status()),
+        openapi::delete("delete_topic", TOPIC, "Removes a topic with its consumers")
+            .query(TIMEOUT)
+            .done(),
+    ]
+}
+
+fn stored() -> Fields {
+    let stored = fields().numbers("offset time_ms");
+    stored.key().value()
+}
+
+fn page() -> Value {
+    let page = fields().list("messages", stored().named("Message"));
+    page.numbers("after next").named("Messages")
+}
+
+/// Of both ways to subscribe.
+fn told() -> [Value; 2] {
+    let gone = fields().numbers("from first");
+    [message("message", stored()), message("gone", gone)]
+}
+
+/// The first offset to read.
+fn from(operation: Operation) -> Operation {
+    operation.param("from", text(), "`first`, `last` or an offset")
+}
+
+fn of_messages() -> Vec<Operation> {
+    const MESSAGES: &str = "/v1/topics/{topic}/messages";
+    let (one, subscribe) = ("/v1/topics/{topic}/message", "/v1/topics/{topic}/subscribe");
+    let published = || fields().numbers("first last revision").named("Published");
+    let read = openapi::get("read_messages", MESSAGES, "A page of messages")
+        .query(messages::PAGE_PARAMS)
+        .param("limit", range(1..=messages::PAGE_MAX), "messages of a page");
+    let subscribe = openapi::get("subscribe", subscribe, "A stream of messages")
+        .query(stream::AT_PARAMS)
+        .resumed();
+    vec![
+        from(read).gives(200, page()).fails(OFFSETS),
+        openapi::post("publish_messages", MESSAGES, "Publishes messages together")
+            .query(TIMEOUT)
+            .takes::<messages::PublishBody<'_>>()
+            .example(json!({ "messages": [{ "value": "hello" }, { "key": "a", "value": 7 }] }))
+            .named()
+            .gives(201, published())
+            .fails(&[Code::BadContentType]),
+        openapi::post("publish_message", one, "Publishes the body as one message")
+            .query(messages::ONE_PARAMS)
+            .takes_value()
+            .named()
+            .gives(201, published()),
+        from(subscribe).streams(told()).fails(OFFSETS),
+    ]
+}
+
+const OFFSETS: &[Code] = &[Code::BeyondEnd, Code::OffsetGone];
+
+fn consumer() -> Fields {
+    let consumer = fields().texts("consumer").booleans("shared");
+    consumer.numbers("acked lag pending?")
+}
+
+fn of_consumers() -> Vec<Operation> {
+    const CONSUMER: &str = "/v1/topics/{topic}/consumers/{consumer}";
+    let all = fields().list("consumers", consumer().named("Consumer"));
+    let operations = [
+        openapi::get(
+            "list_consumers",
+            "/v1/topics/{topic}/consumers",
+            "Durable consumers",
+        )
+        .gives(200, all),
+        openapi::get("get_consumer", CONSUMER, "How far a consumer is")
+            .gives(200, consumer().named("Consumer"))
+            .fails(&[Code::NoConsumer]),
+        openapi::put("make_consumer", CONSUMER, "Makes a durable consumer")
+            .takes::<consumers::ConsumerBody>()
+            .example(json!({ "from": "first" }))
+            .gives(201, consumer().named("Consumer"))
+            .fails(&[Code::Exists])
+            .fails(OFFSETS),
+        openapi::delete("delete_consumer", CONSUMER, "Removes a consumer")
+            .done()
+            .fails(&[Code::NoConsumer]),
+    ];
+    let operations = operations.into_iter();
+    operations.map(|it| it.query(TIMEOUT)).collect()
+}
+
+fn of_their_work() -> Vec<Operation> {
+    let read = "/v1/topics/{topic}/consumers/{consumer}/messages";
+    let subscribe = "/v1/topics/{topic}/consumers/{consumer}/subscribe";
+    let ack = "/v1/topics/{topic}/consumers/{consumer}/ack";
+    let seek = "/v1/topics/{topic}/consumers/{consumer}/seek";
+    let fetch = "/v1/topics/{topic}/consumers/{consumer}/fetch";
+    let acked = || fields().numbers("acked");
+    let fetched = fields().list("messages", stored().named("Message"));
+    let operations = [
+        openapi::get(
+            "consume_messages",
+            read,
+            "Messages from what is acknowledged on",
+        )
+        .query(consumers::PAGE_PARAMS)
+        .param("limit", range(1..=messages::PAGE_MAX), "messages of a page")
+        .gives(200, page()),
+        openapi::get("consume_stream", subscribe, "The same as a stream")
+            .query(stream::AS_PARAMS)
+            .resumed()
+            .streams(told()),
+        openapi::post("acknowledge", ack, "Acknowledges all up to an offset")
+            .query(TIMEOUT)
+            .takes::<consumers::AckBody>()
+            .example(json!({ "offset": 0 }))
+            .gives(200, acked())
+            .fails(&[Code::Acknowledged]),
+        openapi::post("seek", seek, "Goes to another offset")
+            .query(TIMEOUT)
+            .takes::<consumers::SeekBody>()
+            .example(json!({ "offset": 0 }))
+            .gives(200, acked()),
+        openapi::post(
+            "fetch_messages",
+            fetch,
+            "Takes messages of a shared consumer",
+        )
+        .query(TIMEOUT)
+        .takes::<consumers::FetchBody>()
+        .gives(200, fetched.numbers("times")),
+    ];
+    let operations = operations.into_iter();
+    operations
+        .map(|it| it.fails(&[Code::NoConsumer]).fails(OFFSETS))
+        .collect()
+}

@@ -1,0 +1,159 @@
+//! Messages: to publish them, and pages of them.
+
+use bytes::Bytes;
+use caucus_api::limits::PAGE_BYTES_MAX;
+use caucus_recipes::topics::{self, Begin, MESSAGES_MAX, Message, Published, Stored};
+use http::header::CONTENT_TYPE;
+use http::{Method, StatusCode};
+use serde_json::value::RawValue;
+
+use super::begin;
+use crate::batch::Text;
+use crate::body::{self, or_default};
+use crate::call::{Call, TIMEOUT};
+use crate::json::Object;
+use crate::media;
+use crate::problem::{Code, Problem, invalid};
+use crate::reply::{self, Answer};
+use crate::value::{self, given};
+
+/// Messages of a page.
+pub(super) const PAGE_MAX: usize = 10_000;
+const PAGE_DEFAULT: usize = 100;
+pub(super) const PAGE_PARAMS: &[&str] = &["timeout", "from", "limit", "key"];
+pub(super) const ONE_PARAMS: &[&str] = &["timeout", "key"];
+/// Bytes of a message's key.
+const KEY_BYTES_MAX: usize = 4096;
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "TopicPublish")]
+pub(super) struct PublishBody<'a> {
+    #[serde(borrow)]
+    messages: Vec<MessageBody<'a>>,
+}
+
+#[derive(serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "TopicMessage")]
+struct MessageBody<'a> {
+    #[serde(default, deserialize_with = "or_default")]
+    key: String,
+    #[serde(borrow, default, deserialize_with = "given")]
+    value: Option<&'a RawValue>,
+    #[serde(borrow, default)]
+    value64: Option<Text<'a>>,
+    #[serde(borrow, default)]
+    content_type: Option<Text<'a>>,
+}
+
+impl MessageBody<'_> {
+    fn message(self, body: &Bytes) -> Result<Message, Problem> {
+        let named = self.content_type.as_ref().map(|named| &*named.0);
+        let (value, content_type) = value::of((self.value, self.value64), named, body)?;
+        let key = Bytes::from(self.key);
+        check_key(&key)?;
+        Ok(Message {
+            key,
+            value,
+            content_type: content_type.to_owned(),
+        })
+    }
+}
+
+fn check_key(key: &[u8]) -> Result<(), Problem> {
+    match key.len() > KEY_BYTES_MAX {
+        true => Err(invalid(format!(
+            "a `key` has at most {KEY_BYTES_MAX} bytes"
+        ))),
+        false => Ok(()),
+    }
+}
+
+pub(super) async fn publish_many(call: Call<'_>, topic: &str) -> Result<Answer, Problem> {
+    call.only(&Method::POST, "GET, POST")?;
+    let deadline = call.deadline(&call.params(TIMEOUT)?)?;
+    let body = call.payload.read().await?;
+    let asked: PublishBody<'_> = body::parse(&body)?;
+    if !(1..=MESSAGES_MAX).contains(&asked.messages.len()) {
+        return Err(invalid(format!(
+            "1 to {MESSAGES_MAX} messages are published at a time"
+        )));
+    }
+    let messages = asked.messages.into_iter();
+    let messages = messages.map(|message| message.message(&body));
+    let messages: Result<Vec<Message>, Problem> = messages.collect();
+    let name = call.idempotency_key(&body)?;
+    let published = topics::publish(call.router, topic, messages?, name, deadline).await?;
+    Ok(published_answer(&published))
+}
+
+pub(super) async fn publish_one(call: Call<'_>, topic: &str) -> Result<Answer, Problem> {
+    call.only(&Method::POST, "POST")?;
+    let params = call.params(ONE_PARAMS)?;
+    let deadline = call.deadline(&params)?;
+    let content_type = match call.parts.headers.get(CONTENT_TYPE) {
+        None => media::BYTES,
+        Some(given) => given
+            .to_str()
+            .map_err(|_| Problem::new(Code::BadContentType, "a content type is ASCII text"))?,
+    };
+    let body = call.payload.read().await?;
+    let value = media::checked(content_type, body.clone())?;
+    let key = Bytes::copy_from_slice(params.get("key").unwrap_or_default());
+    check_key(&key)?;
+    let name = call.idempotency_key(&[&body[..], &[0], &key].concat())?;
+    let message = Message {
+        key,
+        value,
+        content_type: content_type.to_owned(),
+    };
+    let published = topics::publish(call.router, topic, vec![message], name, deadline).await?;
+    Ok(published_answer(&published))
+}
+
+fn published_answer(published: &Published) -> Answer {
+    let mut answer = reply::object_at(published.revision, |object| {
+        object.number("first", published.first);
+        object.number("last", published.last);
+        object.number("revision", published.revision.0);
+    });
+    *answer.status_mut() = StatusCode::CREATED;
+    answer
+}
+
+pub(super) async fn page(call: Call<'_>, topic: &str) -> Result<Answer, Problem> {
+    let params = call.params(PAGE_PARAMS)?;
+    let deadline = call.deadline(&params)?;
+    let from = begin(&params)?.unwrap_or(Begin::First);
+    let limit = params.number("limit", 1..=PAGE_MAX)?;
+    let limit = limit.unwrap_or(PAGE_DEFAULT);
+    let key = params.get("key");
+    let read = topics::page(call.router, topic, from, (limit, PAGE_BYTES_MAX), deadline).await?;
+    let (mut messages, after, next) = read;
+    messages.retain(|stored| key.is_none_or(|key| stored.message.key == *key));
+    Ok(page_answer(&messages, after, next, call.router.highest()))
+}
+
+/// `after`: where the next page begins; `next`: the next offset that will be published.
+pub(super) fn page_answer(
+    messages: &[Stored],
+    after: u64,
+    next: u64,
+    revision: caucus_ring::Revision,
+) -> Answer {
+    reply::object_at(revision, |object| {
+        object.objects("messages", messages, write_message);
+        object.number("after", after);
+        object.number("next", next);
+    })
+}
+
+pub(super) fn write_message(object: &mut Object<'_>, stored: &Stored) {
+    object.number("offset", stored.offset);
+    if !stored.message.key.is_empty() {
+        object.bytes("key", "key64", &stored.message.key);
+    }
+    object.typed(&stored.message.content_type, &stored.message.value);
+    object.number("time_ms", stored.time_ms);
+}

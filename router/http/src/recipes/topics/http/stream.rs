@@ -1,0 +1,100 @@
+//! Subscriptions as streams.
+
+use bytes::Bytes;
+use caucus_recipes::topics::{self, Begin, Error, Stored, Subscription};
+use http::{Method, Response};
+use tokio::time::Instant;
+
+use super::begin;
+use super::messages::write_message;
+use crate::call::Call;
+use crate::frames::{self, Frames, Source};
+use crate::problem::Problem;
+use crate::reply;
+
+pub(super) const AS_PARAMS: &[&str] = &["timeout", "key"];
+pub(super) const AT_PARAMS: &[&str] = &["timeout", "from", "key"];
+
+pub(super) async fn begin_as(
+    call: Call<'_>,
+    topic: &str,
+    name: &str,
+) -> Result<Response<reply::Body>, Problem> {
+    call.only(&Method::GET, "GET")?;
+    let params = call.params(AS_PARAMS)?;
+    let deadline = call.deadline(&params)?;
+    let (consumer, _) = topics::consumer(call.router, topic, name, deadline).await?;
+    if consumer.shared {
+        let why = "a shared consumer's messages are fetched";
+        return Err(Error::Kind(why).into());
+    }
+    let key = params.get("key").map(Bytes::copy_from_slice);
+    let from = resumed(&call)?.unwrap_or(Begin::Offset(consumer.acked));
+    stream(call, topic, from, key, deadline).await
+}
+
+pub(super) async fn begin_at(
+    call: Call<'_>,
+    topic: &str,
+) -> Result<Response<reply::Body>, Problem> {
+    call.only(&Method::GET, "GET")?;
+    let params = call.params(AT_PARAMS)?;
+    let deadline = call.deadline(&params)?;
+    let key = params.get("key").map(Bytes::copy_from_slice);
+    let asked = begin(&params)?.unwrap_or(Begin::Last);
+    let from = resumed(&call)?.unwrap_or(asked);
+    stream(call, topic, from, key, deadline).await
+}
+
+/// After the last message that the client has seen.
+fn resumed(call: &Call<'_>) -> Result<Option<Begin>, Problem> {
+    let last = frames::last_event_id(call.parts)?;
+    Ok(last.map(|last| Begin::Offset(last + 1)))
+}
+
+async fn stream(
+    call: Call<'_>,
+    topic: &str,
+    from: Begin,
+    key: Option<Bytes>,
+    deadline: Instant,
+) -> Result<Response<reply::Body>, Problem> {
+    let subscribed = Subscribed {
+        subscription: Subscription::open(call.router, topic, from, deadline).await?,
+        key,
+    };
+    let frames = Frames::asked(call.parts);
+    let answer = frames::respond(frames, None, call.shutdown, subscribed);
+    Ok(reply::streamed(answer))
+}
+
+/// A stream of messages. What is let go before it was told is told of.
+struct Subscribed {
+    subscription: Subscription,
+    /// Only messages with this key.
+    key: Option<Bytes>,
+}
+
+impl Source for Subscribed {
+    async fn next(&mut self, frames: &mut Frames) -> Result<(), Problem> {
+        let messages = match self.subscription.next().await {
+            Ok(messages) => messages,
+            Err(Error::Gone { offset, first }) => {
+                frames.message("gone", None, |object| {
+                    object.number("from", offset);
+                    object.number("first", first);
+                });
+                return Ok(());
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let key = self.key.as_ref();
+        let is_wanted = |stored: &&Stored| key.is_none_or(|key| stored.message.key == *key);
+        for stored in messages.iter().filter(is_wanted) {
+            frames.message("message", Some(stored.offset), |object| {
+                write_message(object, stored);
+            });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,106 @@
+//! Answers that went well.
+
+use bytes::Bytes;
+use caucus_api::shard::Position;
+use caucus_ring::Revision;
+use http::header::{CONTENT_TYPE, ETAG, HeaderName};
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
+use http_body_util::{Either, Full};
+
+use super::json::Object;
+
+/// The answer of every handler.
+pub type Answer = Response<Full<Bytes>>;
+
+/// The body of an answer: nearly always one buffer.
+pub(crate) type Body = Either<Full<Bytes>, axum::body::Body>;
+
+/// The store's revision at which an answer was true.
+const REVISION: HeaderName = HeaderName::from_static("caucus-revision");
+const POSITION: HeaderName = HeaderName::from_static("caucus-position");
+
+pub(crate) fn json(status: StatusCode, body: Vec<u8>) -> Answer {
+    typed(status, HeaderValue::from_static("application/json"), body)
+}
+
+/// An object with the fields that `write` writes.
+pub(crate) fn object(status: StatusCode, write: impl FnOnce(&mut Object<'_>)) -> Answer {
+    let mut body = Vec::new();
+    super::json::object(&mut body, write);
+    json(status, body)
+}
+
+/// The same, as of a revision.
+pub(crate) fn object_at(revision: Revision, write: impl FnOnce(&mut Object<'_>)) -> Answer {
+    let mut answer = object(StatusCode::OK, write);
+    set_revision(answer.headers_mut(), revision);
+    answer
+}
+
+/// JSON, as of a revision.
+pub(crate) fn json_at(body: Vec<u8>, revision: Revision) -> Answer {
+    let mut answer = json(StatusCode::OK, body);
+    set_revision(answer.headers_mut(), revision);
+    answer
+}
+
+/// It is done, as of a revision, and there is nothing more to say.
+pub(crate) fn done_at(revision: Revision) -> Answer {
+    let mut answer = empty(StatusCode::NO_CONTENT);
+    set_revision(answer.headers_mut(), revision);
+    answer
+}
+
+/// `{"what": true}`, as of a revision.
+pub(crate) fn true_at(what: &str, revision: Revision) -> Answer {
+    object_at(revision, |object| object.boolean(what, true))
+}
+
+/// An answer of one piece.
+pub(crate) fn whole(answer: Answer) -> Response<Body> {
+    answer.map(Either::Left)
+}
+
+/// An answer that goes on.
+pub(crate) fn streamed(answer: Response<axum::body::Body>) -> Response<Body> {
+    answer.map(Either::Right)
+}
+
+/// A response with a body of the given media type.
+pub fn typed(status: StatusCode, content_type: HeaderValue, body: impl Into<Bytes>) -> Answer {
+    let mut answer = Response::new(Full::new(body.into()));
+    *answer.status_mut() = status;
+    answer.headers_mut().insert(CONTENT_TYPE, content_type);
+    answer
+}
+
+/// A response without a body.
+pub fn empty(status: StatusCode) -> Answer {
+    let mut answer = Response::new(Full::default());
+    *answer.status_mut() = status;
+    answer
+}
+
+pub(crate) fn set_revision(headers: &mut HeaderMap, revision: Revision) {
+    headers.insert(REVISION, HeaderValue::from(revision.0));
+}
+
+/// Sets the place of an answer in the log of its group, as a dictionary (RFC 9651).
+pub(crate) fn set_position(headers: &mut HeaderMap, position: Option<Position>) {
+    let Some(at) = position else { return };
+    let text = format!(
+        "group={}, epoch={}, term={}, index={}",
+        at.group, at.epoch, at.term, at.index
+    );
+    // Letters and digits always make a header value.
+    if let Ok(text) = HeaderValue::try_from(text) {
+        headers.insert(POSITION, text);
+    }
+}
+
+pub(crate) fn set_etag(headers: &mut HeaderMap, revision: u64) {
+    // Digits and quotes always make a header value.
+    if let Ok(tag) = HeaderValue::try_from(format!("\"{revision}\"")) {
+        headers.insert(ETAG, tag);
+    }
+}

@@ -1,0 +1,226 @@
+//! Instances come, show that they live, and go.
+
+use bytes::Bytes;
+use caucus_access::Frontend;
+use caucus_api::shard::{Put, Record};
+use caucus_api::txn::TxnBuilder;
+use caucus_ring::Revision;
+use caucus_router::Outcome;
+use tokio::time::Instant;
+
+use super::check::index_key;
+use super::{Error, Health, Instance, Status, health_key, instance_key, why_key};
+
+/// Attempts when others change the same instance.
+const ATTEMPTS_MAX: usize = 8;
+
+/// The keys of an instance.
+struct Keys {
+    instance: Bytes,
+    health: Bytes,
+    why: Bytes,
+}
+
+impl Keys {
+    fn of(service: &str, id: &str) -> Keys {
+        Keys {
+            instance: instance_key(service, id),
+            health: health_key(service, id),
+            why: why_key(service, id),
+        }
+    }
+}
+
+/// An instance as it stands.
+struct Found {
+    instance: Option<Record>,
+    health: Option<Record>,
+    /// The reason that it is critical.
+    why: Option<Record>,
+}
+
+impl Found {
+    fn created(&self) -> u64 {
+        self.instance.as_ref().map_or(0, |found| found.mod_revision)
+    }
+
+    fn has_check(&self) -> bool {
+        let instance = self.instance.as_ref().and_then(Instance::read);
+        instance.is_some_and(|instance| instance.check.is_some())
+    }
+
+    /// Leases that are there, if any.
+    fn leases(&self) -> Vec<u64> {
+        let leases = [&self.instance, &self.health].into_iter().flatten();
+        let leases = leases.map(|record| record.lease);
+        leases.filter(|lease| *lease != 0).collect()
+    }
+}
+
+async fn find(
+    router: &Frontend,
+    keys: &Keys,
+    deadline: Instant,
+) -> Result<Found, caucus_router::Error> {
+    let steps = TxnBuilder::new().read(&keys.instance);
+    let steps = steps.read(&keys.health).read(&keys.why);
+    let mut done = router.execute(steps, None, deadline).await?;
+    Ok(Found {
+        instance: done.record(0),
+        health: done.record(1),
+        why: done.record(2),
+    })
+}
+
+/// Registers an instance, or takes its place. `health`: how it is until it is heard of.
+pub async fn register(
+    router: &Frontend,
+    service: &str,
+    id: &str,
+    instance: &Instance,
+    health: &Health,
+    deadline: Instant,
+) -> Result<Revision, Error> {
+    let keys = Keys::of(service, id);
+    for _ in 0..ATTEMPTS_MAX {
+        let found = find(router, &keys, deadline).await?;
+        let mut steps = TxnBuilder::new().if_changed(&keys.instance, found.created());
+        let lease = match instance.lease_s() {
+            None => 0,
+            Some(ttl_s) => {
+                let lease = router.draw_beside(&keys.instance, None, deadline).await?;
+                steps = steps.grant(lease, ttl_s);
+                lease
+            }
+        };
+        steps = steps.put(&keys.instance, instance.put(lease));
+        steps = match health.status {
+            Status::Critical => steps.remove(&keys.health).put(&keys.why, health.put(lease)),
+            Status::Passing | Status::Warning => {
+                let alive = router.draw_beside(&keys.health, None, deadline).await?;
+                let steps = steps.remove(&keys.why).grant(alive, instance.ttl);
+                steps.put(&keys.health, health.put(alive))
+            }
+        };
+        let done = router.execute(steps, None, deadline).await?;
+        if !done.held || done.problem.is_some() {
+            continue;
+        }
+        for before in found.leases() {
+            router.revoke_released(before, deadline).await?;
+        }
+        // The index is the nodes' own.
+        let index = index_key(service, id);
+        // Only as long as nobody else has taken its place.
+        let still = TxnBuilder::new().if_changed(&keys.instance, done.revision.0);
+        let index = match &instance.check {
+            Some(_) => still.put(
+                &index,
+                Put {
+                    lease,
+                    ..Put::default()
+                },
+            ),
+            None if found.has_check() => still.remove(&index),
+            None => return Ok(done.store),
+        };
+        let indexed = router.as_system().execute(index, None, deadline).await;
+        indexed.map_err(done_before)?;
+        return Ok(done.store);
+    }
+    Err(Error::Contended)
+}
+
+/// Of what follows a step that was executed: then the whole isn't undone.
+fn done_before(error: caucus_router::Error) -> caucus_router::Error {
+    caucus_router::Error {
+        outcome: Outcome::Unknown,
+        ..error
+    }
+}
+
+/// A sign of life, and how it is.
+pub async fn heartbeat(
+    router: &Frontend,
+    service: &str,
+    id: &str,
+    health: &Health,
+    deadline: Instant,
+) -> Result<Revision, Error> {
+    let keys = Keys::of(service, id);
+    for _ in 0..ATTEMPTS_MAX {
+        let found = find(router, &keys, deadline).await?;
+        let record = found.instance.as_ref().ok_or(Error::NotFound)?;
+        let instance = Instance::read(record).ok_or(Error::NotFound)?;
+        let known = found.health.as_ref().or(found.why.as_ref());
+        if known.and_then(Health::read).as_ref() == Some(health) {
+            if health.status == Status::Critical {
+                return Ok(router.highest());
+            }
+            let alive = router.keep_all_alive(found.leases(), deadline).await?;
+            if alive.iter().all(|(_, ttl)| ttl.is_some()) {
+                return Ok(router.highest());
+            }
+            continue;
+        }
+        let mut steps = TxnBuilder::new().if_changed(&keys.instance, record.mod_revision);
+        match (health.status, &found.health) {
+            (Status::Critical, alive) => {
+                // Its own time goes on from the last sign of life.
+                if let Some(alive) = alive {
+                    steps = steps.remove(&keys.health).drop(alive.lease);
+                }
+                steps = steps.put(&keys.why, health.put(record.lease));
+            }
+            (Status::Passing | Status::Warning, Some(alive)) => {
+                steps = steps.put(&keys.health, health.put(alive.lease));
+            }
+            (Status::Passing | Status::Warning, None) => {
+                let alive = router.draw_beside(&keys.health, None, deadline).await?;
+                steps = steps.remove(&keys.why).grant(alive, instance.ttl);
+                steps = steps.put(&keys.health, health.put(alive));
+            }
+        }
+        let done = router.execute(steps, None, deadline).await?;
+        if done.held && done.problem.is_none() {
+            if health.status != Status::Critical {
+                router.keep_all_alive(found.leases(), deadline).await?;
+            }
+            return Ok(done.store);
+        }
+    }
+    Err(Error::Contended)
+}
+
+/// Removes an instance.
+pub async fn deregister(
+    router: &Frontend,
+    service: &str,
+    id: &str,
+    deadline: Instant,
+) -> Result<Revision, Error> {
+    let keys = Keys::of(service, id);
+    let found = find(router, &keys, deadline).await?;
+    let steps = TxnBuilder::new()
+        .if_changed(&keys.instance, found.created())
+        .remove(&keys.instance)
+        .remove(&keys.health)
+        .remove(&keys.why);
+    let done = router.execute(steps, None, deadline).await?;
+    for lease in found.leases() {
+        router.revoke_released(lease, deadline).await?;
+    }
+    // Without an instance: an earlier try may have got no further.
+    if found.instance.is_none() || found.has_check() {
+        // It may have been registered again meanwhile.
+        let steps = TxnBuilder::new().if_created(&keys.instance, 0);
+        let steps = steps.remove(&index_key(service, id));
+        let removed = router.as_system().execute(steps, None, deadline).await;
+        removed.map_err(done_before)?;
+    }
+    match found.instance {
+        Some(_) if done.held => Ok(done.store),
+        Some(_) => Err(Error::Contended),
+        None => Err(Error::NotFound),
+    }
+}

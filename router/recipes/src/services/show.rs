@@ -1,0 +1,97 @@
+//! Instances and their health.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use caucus_access::Frontend;
+use caucus_api::shard::Record;
+use caucus_api::txn::{TxnBuilder, below};
+use caucus_ring::Revision;
+use tokio::time::Instant;
+
+use super::{Health, Instance, KIND, Status};
+use crate::{Mirror, directory};
+
+/// An instance that is registered.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Registered {
+    /// Its id.
+    pub id: String,
+    /// The instance.
+    pub instance: Instance,
+    /// Its health.
+    pub health: Health,
+    /// The revision at which it was registered, or last anew.
+    pub revision: u64,
+}
+
+/// All instances of a service, by id, and the revision at which that was so.
+pub async fn show(
+    router: &Frontend,
+    service: &str,
+    deadline: Instant,
+) -> Result<(Vec<Registered>, Revision), caucus_router::Error> {
+    let steps = TxnBuilder::new().range(caucus_api::shard::RangeRead {
+        span: Some(below(&directory(KIND, service))),
+        ..Default::default()
+    });
+    let mut done = router.execute(steps, None, deadline).await?;
+    let items = done.ranged(0).items.into_iter();
+    let keys = items.filter_map(|item| Some((item.key, item.record?)));
+    Ok((read(service, &keys.collect()), done.store))
+}
+
+fn read(service: &str, keys: &BTreeMap<Bytes, Record>) -> Vec<Registered> {
+    let place = directory(KIND, service);
+    let instances = keys.iter().filter_map(|(key, record)| {
+        let id = key.strip_prefix(&place[..])?.strip_prefix(b"i/")?;
+        let instance = Instance::read(record)?;
+        let known = |what: &[u8]| {
+            let key = [&place[..], what, id].concat();
+            keys.get(&key[..]).and_then(Health::read)
+        };
+        let health = known(b"h/").or_else(|| known(b"w/"));
+        Some(Registered {
+            id: String::from_utf8(id.to_vec()).ok()?,
+            health: health.unwrap_or_else(|| Health {
+                status: Status::Critical,
+                note: format!("no sign of life for {} s", instance.ttl),
+            }),
+            instance,
+            revision: record.mod_revision,
+        })
+    });
+    instances.collect()
+}
+
+/// The instances of a service as they come, change and go.
+pub struct Watch {
+    service: String,
+    mirror: Mirror,
+}
+
+impl Watch {
+    /// Begins with the instances as they are.
+    pub async fn open(
+        router: &Frontend,
+        service: &str,
+        deadline: Instant,
+    ) -> Result<Watch, caucus_router::Error> {
+        Ok(Watch {
+            service: service.to_owned(),
+            mirror: Mirror::open(router, &directory(KIND, service), deadline).await?,
+        })
+    }
+
+    /// All instances as they are, and the revision.
+    pub fn instances(&self) -> (Vec<Registered>, Revision) {
+        let instances = read(&self.service, self.mirror.keys());
+        (instances, self.mirror.revision())
+    }
+
+    /// Waits until something has changed. Can be cancelled without loss.
+    pub async fn changed(&mut self) -> Result<(), caucus_router::Error> {
+        self.mirror.next().await?;
+        Ok(())
+    }
+}

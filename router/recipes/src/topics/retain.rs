@@ -1,0 +1,289 @@
+//! Retention of topics.
+
+use std::collections::HashSet;
+use std::sync::{Mutex, MutexGuard};
+
+use bytes::Bytes;
+use caucus_access::Frontend;
+use caucus_api::range::prefix_end;
+use caucus_api::shard::{Item, Put, Record};
+use caucus_api::txn::TxnBuilder;
+use caucus_ring::Revision;
+use caucus_router::{Listing, Outcome, Page, Reason};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::batch::Batch;
+use super::{Error, KIND, inside, offset_of};
+use crate::{State, directory};
+
+/// Publications that are removed at a time.
+const REMOVED_MAX: usize = 256;
+/// And no further one after so many bytes: also what a transaction may remove while a disk is nearly full.
+const REMOVED_BYTES_MAX: u64 = 2 << 20;
+
+/// The messages that are kept: messages beyond any of these are let go, the oldest first. What was published together
+/// goes together, and the newest always stays.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema,
+)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "Retention")]
+pub struct Policy {
+    /// So many messages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub messages_max: Option<u64>,
+    /// So many bytes as they are stored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes_max: Option<u64>,
+    /// Messages that were published at most this long ago.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub age_seconds_max: Option<u64>,
+}
+
+/// The messages that have been let go.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Removed {
+    /// The first offset that is there.
+    pub(super) first: u64,
+    /// Bytes that have gone.
+    pub(super) bytes: u64,
+    /// The time at which the first message of now was published, as far as that is known.
+    pub(super) first_time_ms: u64,
+}
+
+/// A topic as it is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TopicStatus {
+    /// The first offset that is kept.
+    pub first: u64,
+    /// The next one.
+    pub next: u64,
+    /// Bytes that are kept.
+    pub bytes: u64,
+    /// The policy.
+    pub policy: Policy,
+}
+
+impl Policy {
+    pub(super) fn read(record: &Record) -> Option<Policy> {
+        serde_json::from_slice(&record.value).ok()
+    }
+
+    /// Whether something is to be let go.
+    pub(super) fn is_exceeded(
+        &self,
+        next: u64,
+        bytes: u64,
+        now_ms: u64,
+        removed: &Removed,
+    ) -> bool {
+        let over = |limit: Option<u64>, is: u64| limit.is_some_and(|limit| is > limit);
+        over(self.messages_max, next.saturating_sub(removed.first))
+            || over(self.bytes_max, bytes.saturating_sub(removed.bytes))
+            || self.is_too_old(removed.first_time_ms, now_ms)
+    }
+
+    fn is_too_old(&self, time_ms: u64, now_ms: u64) -> bool {
+        let age = now_ms.saturating_sub(time_ms);
+        let limit = self.age_seconds_max;
+        limit.is_some_and(|limit| age > limit.saturating_mul(1000))
+    }
+}
+
+impl Removed {
+    pub(super) fn read(record: Option<&Record>) -> Removed {
+        let read = record.and_then(|record| serde_json::from_slice(&record.value).ok());
+        read.unwrap_or_default()
+    }
+}
+
+pub(super) fn json(stored: &impl Serialize) -> Put {
+    Put {
+        // It can be written: it has no maps.
+        value: serde_json::to_vec(stored).unwrap_or_default().into(),
+        content_type: "application/json".to_owned(),
+        ..Put::default()
+    }
+}
+
+pub(super) fn number(record: &Record) -> Option<u64> {
+    std::str::from_utf8(&record.value).ok()?.parse().ok()
+}
+
+/// Topics that this router lets go of something of.
+#[derive(Debug, Default)]
+pub(crate) struct LettingGo(Mutex<HashSet<String>>);
+
+/// Of a topic, until it is dropped: two at a time would read the same, and one of them for nothing.
+pub(super) struct Turn {
+    router: Frontend,
+    topic: String,
+}
+
+impl Turn {
+    /// `None`: somebody is at it.
+    pub(super) fn take(router: &Frontend, topic: &str) -> Option<Turn> {
+        let is_first = State::of(router).letting_go.lock().insert(topic.to_owned());
+        is_first.then(|| Turn {
+            router: router.clone(),
+            topic: topic.to_owned(),
+        })
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        State::of(&self.router)
+            .letting_go
+            .lock()
+            .remove(&self.topic);
+    }
+}
+
+impl LettingGo {
+    fn lock(&self) -> MutexGuard<'_, HashSet<String>> {
+        self.0.lock().expect("no panic under this lock")
+    }
+}
+
+/// Lets go of what the policy doesn't keep, a bounded part of it. Two that do it at the same time don't do it twice.
+pub(super) async fn let_go(router: &Frontend, topic: &str, deadline: Instant) -> Result<(), Error> {
+    let (status, removed, revision) = look(router, topic, deadline).await?;
+    let now_ms = (router.options().unix_ms)();
+    // One more shows that the last one isn't the newest.
+    let page = oldest(router, topic, REMOVED_MAX + 1, deadline).await?;
+    let mut after = removed;
+    let mut steps = TxnBuilder::new().if_changed(&inside(topic, "r"), revision);
+    for pair in page.items.windows(2) {
+        let (item, next) = (&pair[0], &pair[1]);
+        let time_ms = batch(item).time_ms;
+        after.first_time_ms = time_ms;
+        let total = status.bytes + removed.bytes;
+        let policy = &status.policy;
+        let is_enough = after.bytes - removed.bytes >= REMOVED_BYTES_MAX;
+        if is_enough || !policy.is_exceeded(status.next, total, now_ms, &after) {
+            break;
+        }
+        steps = steps.remove(&item.key);
+        after.bytes += size(item);
+        after.first = offset_of(topic, &next.key).unwrap_or(after.first);
+        after.first_time_ms = batch(next).time_ms;
+    }
+    if after != removed {
+        let steps = steps.put(&inside(topic, "r"), json(&after));
+        router.execute(steps, None, deadline).await?;
+    }
+    Ok(())
+}
+
+/// The first messages that are there.
+async fn oldest(
+    router: &Frontend,
+    topic: &str,
+    limit: usize,
+    deadline: Instant,
+) -> Result<Page, Error> {
+    let start = inside(topic, "m/");
+    let listing = Listing {
+        end: prefix_end(&start).unwrap_or_default(),
+        start,
+        limit,
+        ..Listing::default()
+    };
+    Ok(router.list(&listing, Revision(0), deadline).await?)
+}
+
+fn size(item: &Item) -> u64 {
+    item.record.as_ref().map_or(0, |record| record.value.len()) as u64
+}
+
+fn batch(item: &Item) -> Batch {
+    let value = item.record.as_ref().map(|record| &record.value);
+    value.map_or_else(Batch::default, Batch::read)
+}
+
+/// The topic, what has been let go, and the revision of that record.
+pub(super) async fn look(
+    router: &Frontend,
+    topic: &str,
+    deadline: Instant,
+) -> Result<(TopicStatus, Removed, u64), Error> {
+    let steps = TxnBuilder::new()
+        .read(&inside(topic, "n"))
+        .read(&inside(topic, "b"))
+        .read(&inside(topic, "p"))
+        .read(&inside(topic, "r"));
+    let mut done = router.execute(steps, None, deadline).await?;
+    let next = done.record(0).as_ref().and_then(number).unwrap_or(0);
+    let bytes = done.record(1).as_ref().and_then(number).unwrap_or(0);
+    let policy = done.record(2).as_ref().and_then(Policy::read);
+    let record = done.record(3);
+    let removed = Removed::read(record.as_ref());
+    let status = TopicStatus {
+        first: removed.first,
+        next,
+        bytes: bytes.saturating_sub(removed.bytes),
+        policy: policy.unwrap_or_default(),
+    };
+    Ok((
+        status,
+        removed,
+        record.map_or(0, |record| record.mod_revision),
+    ))
+}
+
+/// The status of a topic.
+pub async fn show(router: &Frontend, topic: &str, deadline: Instant) -> Result<TopicStatus, Error> {
+    Ok(look(router, topic, deadline).await?.0)
+}
+
+/// Says what is kept.
+pub async fn set_policy(
+    router: &Frontend,
+    topic: &str,
+    policy: &Policy,
+    deadline: Instant,
+) -> Result<Revision, Error> {
+    let steps = TxnBuilder::new().put(&inside(topic, "p"), json(policy));
+    let done = router.execute(steps, None, deadline).await?;
+    let_go(router, topic, deadline).await?;
+    Ok(done.revision)
+}
+
+/// Removes a topic with its consumers: its offsets begin anew. Of one that is too large for a transaction the messages
+/// go first.
+pub async fn remove(router: &Frontend, topic: &str, deadline: Instant) -> Result<Revision, Error> {
+    let all: Bytes = directory(KIND, topic);
+    for has_messages in [true, false] {
+        let steps = TxnBuilder::new().remove_below(&all);
+        let done = router.execute(steps, None, deadline).await?;
+        if done.problem.is_none() {
+            return Ok(done.revision);
+        }
+        while has_messages && remove_oldest(router, topic, deadline).await? {}
+    }
+    Err(caucus_router::Error {
+        reason: Reason::Invalid("the topic has too many consumers to go at once".to_owned()),
+        outcome: Outcome::NotApplied,
+    }
+    .into())
+}
+
+/// Removes some messages; `false`: there are none.
+async fn remove_oldest(router: &Frontend, topic: &str, deadline: Instant) -> Result<bool, Error> {
+    let page = oldest(router, topic, REMOVED_MAX, deadline).await?;
+    let mut steps = TxnBuilder::new();
+    let mut bytes = 0;
+    for message in &page.items {
+        steps = steps.remove(&message.key);
+        bytes += size(message);
+        if bytes >= REMOVED_BYTES_MAX {
+            break;
+        }
+    }
+    if !page.items.is_empty() {
+        router.execute(steps, None, deadline).await?;
+    }
+    Ok(!page.items.is_empty())
+}

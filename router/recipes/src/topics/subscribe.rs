@@ -1,0 +1,239 @@
+//! To read a topic, from an offset on.
+
+use std::collections::VecDeque;
+
+use caucus_access::{Frontend, Watches};
+use caucus_api::range::prefix_end;
+use caucus_ring::Revision;
+use caucus_router::Listing;
+use caucus_router::watch::{End, WatchSpec, WatchUpdate};
+use tokio::time::Instant;
+
+use super::batch::{Batch, MESSAGES_MAX, Stored};
+use super::{Begin, Error, inside, messages_at, offset_of, retain};
+
+/// The only watch.
+const WATCH: u64 = 0;
+/// Publications that are read at a time.
+const PAGE: usize = 64;
+
+/// Messages from where on; at most `limit`, and no more once they have so many bytes. The offset after them, and the next
+/// that will be published.
+pub async fn page(
+    router: &Frontend,
+    topic: &str,
+    from: Begin,
+    (limit, bytes_max): (usize, usize),
+    deadline: Instant,
+) -> Result<(Vec<Stored>, u64, u64), Error> {
+    let (offset, next) = begin(router, topic, from, deadline).await?;
+    let mut offset = offset;
+    let mut messages = Vec::new();
+    let mut bytes = 0;
+    while messages.len() < limit && bytes < bytes_max && offset < next {
+        let (found, _, _) = read(router, topic, offset, None, deadline).await?;
+        let Some(last) = found.last() else { break };
+        offset = last.offset + 1;
+        bytes += found
+            .iter()
+            .map(|stored| stored.message.value.len())
+            .sum::<usize>();
+        messages.extend(found);
+    }
+    messages.truncate(limit);
+    let after = messages.last().map_or(offset, |last| last.offset + 1);
+    Ok((messages, after, next))
+}
+
+/// The offset to begin at, if it is there or will be the next one; and the next.
+pub(super) async fn begin(
+    router: &Frontend,
+    topic: &str,
+    from: Begin,
+    deadline: Instant,
+) -> Result<(u64, u64), Error> {
+    let status = retain::show(router, topic, deadline).await?;
+    let (first, next) = (status.first, status.next);
+    match from {
+        Begin::First => Ok((first, next)),
+        Begin::Last => Ok((next, next)),
+        Begin::Offset(offset) if offset < first => Err(Error::Gone { offset, first }),
+        Begin::Offset(offset) if offset > next => Err(Error::Beyond { offset, next }),
+        Begin::Offset(offset) => Ok((offset, next)),
+    }
+}
+
+/// Some messages from an offset on, as of a revision or as they are; whether more follow, and the revision.
+async fn read(
+    router: &Frontend,
+    topic: &str,
+    offset: u64,
+    at: Option<Revision>,
+    deadline: Instant,
+) -> Result<(Vec<Stored>, bool, Revision), Error> {
+    // The publication that the offset is in began at most so many before.
+    let begins = (offset + 1).saturating_sub(MESSAGES_MAX as u64);
+    let mut listing = Listing {
+        start: messages_at(topic, begins),
+        end: prefix_end(&inside(topic, "m/")).unwrap_or_default(),
+        limit: PAGE,
+        revision: at,
+        ..Listing::default()
+    };
+    loop {
+        let page = router.list(&listing, Revision(0), deadline).await?;
+        let mut messages = Vec::new();
+        for item in &page.items {
+            let first = offset_of(topic, &item.key);
+            let record = item.record.as_ref();
+            if let (Some(first), Some(record)) = (first, record) {
+                messages.extend(Batch::read(&record.value).from(first, offset));
+            }
+        }
+        match page.next {
+            // All of these lie before it.
+            Some(next) if messages.is_empty() => listing.start = next,
+            next => return Ok((messages, next.is_some(), page.revision)),
+        }
+    }
+}
+
+/// Messages from an offset on, and all that follow: each once, in order.
+pub struct Subscription {
+    router: Frontend,
+    topic: String,
+    /// The next that is told.
+    offset: u64,
+    stage: Stage,
+    ahead: VecDeque<Stored>,
+}
+
+enum Stage {
+    /// The messages that are there, as of a revision.
+    Past(Revision),
+    /// The messages that are published after that.
+    Follow(Watches),
+}
+
+impl Subscription {
+    /// Begins where it is wanted.
+    pub async fn open(
+        router: &Frontend,
+        topic: &str,
+        from: Begin,
+        deadline: Instant,
+    ) -> Result<Subscription, Error> {
+        let (offset, _) = begin(router, topic, from, deadline).await?;
+        let revision = router.granted(deadline).await?;
+        Ok(Subscription {
+            router: router.clone(),
+            topic: topic.to_owned(),
+            offset,
+            stage: Stage::Past(revision),
+            ahead: VecDeque::new(),
+        })
+    }
+
+    /// The next offset that will be told.
+    pub fn offset(&self) -> u64 {
+        self.offset
+    }
+
+    /// The next messages, as many as are there. Errors with [`Error::Gone`] if they were let go before they were
+    /// told; it goes on at the first that is kept then.
+    pub async fn next(&mut self) -> Result<Vec<Stored>, Error> {
+        loop {
+            if !self.ahead.is_empty() {
+                return Ok(self.take());
+            }
+            let deadline = Instant::now() + self.router.options().timeout;
+            match &mut self.stage {
+                Stage::Past(revision) => {
+                    let revision = *revision;
+                    self.past(revision, deadline).await?;
+                }
+                Stage::Follow(watches) => match watches.next().await.update {
+                    WatchUpdate::Events { events, .. } => {
+                        for event in events {
+                            let first = offset_of(&self.topic, &event.key);
+                            let record = event.record.as_ref();
+                            let (Some(first), Some(record)) = (first, record) else {
+                                continue;
+                            };
+                            if first < self.offset {
+                                // The topic was removed, and begins anew. What is there is read from its beginning.
+                                let offset = std::mem::take(&mut self.offset);
+                                self.ahead.clear();
+                                self.stage = Stage::Past(Revision(event.revision));
+                                return Err(Error::Gone { offset, first });
+                            }
+                            let batch = Batch::read(&record.value);
+                            self.ahead.extend(batch.from(first, self.offset));
+                        }
+                    }
+                    // Messages are kept longer than changes: what was missed is read again.
+                    WatchUpdate::Ended(End::Compacted { .. } | End::Lagging { .. }) => {
+                        let revision = self.router.granted(deadline).await?;
+                        self.stage = Stage::Past(revision);
+                    }
+                    WatchUpdate::Ended(End::Denied(denial)) => {
+                        return Err(Error::Store(caucus_router::Error {
+                            reason: caucus_router::Reason::Denied(denial),
+                            outcome: caucus_router::Outcome::Read,
+                        }));
+                    }
+                    WatchUpdate::Ended(End::Refused(why)) => {
+                        return Err(Error::Store(caucus_router::Error {
+                            reason: caucus_router::Reason::Invalid(why),
+                            outcome: caucus_router::Outcome::Read,
+                        }));
+                    }
+                },
+            }
+        }
+    }
+
+    async fn past(&mut self, revision: Revision, deadline: Instant) -> Result<(), Error> {
+        let at = Some(revision);
+        let found = read(&self.router, &self.topic, self.offset, at, deadline).await;
+        let (messages, more, _) = match found {
+            // The revision is compacted: the messages are still there.
+            Err(Error::Store(error))
+                if matches!(error.reason, caucus_router::Reason::Compacted { .. }) =>
+            {
+                let revision = self.router.granted(deadline).await?;
+                self.stage = Stage::Past(revision);
+                return Ok(());
+            }
+            found => found?,
+        };
+        if let Some(first) = messages.first().map(|message| message.offset)
+            && first > self.offset
+        {
+            let offset = std::mem::replace(&mut self.offset, first);
+            return Err(Error::Gone { offset, first });
+        }
+        self.ahead.extend(messages);
+        if !more {
+            let prefix = inside(&self.topic, "m/");
+            let spec = WatchSpec {
+                end: Some(prefix_end(&prefix).unwrap_or_default()),
+                start: prefix,
+                from: Some(Revision(revision.0 + 1)),
+                ..WatchSpec::default()
+            };
+            let mut watches = self.router.watches();
+            watches.open(WATCH, &spec, deadline).await?;
+            self.stage = Stage::Follow(watches);
+        }
+        Ok(())
+    }
+
+    fn take(&mut self) -> Vec<Stored> {
+        let messages: Vec<Stored> = self.ahead.drain(..).collect();
+        if let Some(last) = messages.last() {
+            self.offset = last.offset + 1;
+        }
+        messages
+    }
+}

@@ -1,0 +1,138 @@
+//! What all connections of a node share.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use caucus_access::Frontend;
+use caucus_api::shard::{ZnodeStep, Znodes, ZnodesDone};
+use caucus_api::txn::TxnBuilder;
+use caucus_api::znode::{LEVEL, TOO_OLD};
+use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer, ZnodeRefusal, ZnodeStepKind, znode};
+use caucus_ring::Revision;
+use tokio::time::Instant;
+
+use super::alive::Sessions;
+use super::failure::{Failure, refused};
+use super::metrics::Meters;
+use super::serve::Options;
+use super::watches::Lane;
+
+/// A tree of nodes, as this node serves it.
+pub(super) struct Tree {
+    /// That of the node itself.
+    pub(super) frontend: Frontend,
+    pub(super) options: Options,
+    /// What all its keys begin with.
+    pub(super) root: Bytes,
+    pub(super) sessions: Sessions,
+    pub(super) lane: Arc<Lane>,
+    pub(super) meters: Meters,
+    connections: AtomicU64,
+}
+
+impl Tree {
+    pub(super) fn new(frontend: Frontend, options: Options) -> Tree {
+        let root = znode::root(&options.tree);
+        Tree {
+            lane: Arc::new(Lane::new(&frontend, root.clone())),
+            root,
+            frontend,
+            options,
+            sessions: Sessions::default(),
+            meters: Meters::default(),
+            connections: AtomicU64::new(0),
+        }
+    }
+
+    /// The number of a new connection.
+    pub(super) fn count(&self) -> u64 {
+        self.connections.fetch_add(1, Ordering::Relaxed)
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
+        (self.frontend.options().unix_ms)()
+    }
+
+    /// Until when something is tried that a session of this life waits for.
+    pub(super) fn deadline(&self, life: Duration) -> Instant {
+        Instant::now() + life.min(self.frontend.options().timeout_max)
+    }
+
+    /// Makes the first nodes, unless they are there. Somebody may have deleted the whole tree since the last client came.
+    pub(super) async fn found(&self, deadline: Instant) -> Result<(), Failure> {
+        let map = self.frontend.map();
+        if map.is_none_or(|map| map.under_way().level < LEVEL) {
+            return Err(Failure::Cut(TOO_OLD.to_owned()));
+        }
+        let top = znode::key(&self.root, b"/");
+        let frontend = self.frontend.as_system();
+        let there = frontend.get(top, true, Revision(0), deadline).await?;
+        if there.record.is_some() {
+            return Ok(());
+        }
+        let step = ZnodeStep {
+            kind: ZnodeStepKind::Found as i32,
+            ..ZnodeStep::default()
+        };
+        let asked = self.asked(vec![step]);
+        let (_, done) = write(&self.frontend.as_system(), vec![asked], deadline).await?;
+        match done.first().map(ZnodesDone::refusal) {
+            Some(ZnodeRefusal::None) => Ok(()),
+            Some(ZnodeRefusal::Occupied) => {
+                let root = String::from_utf8_lossy(&self.root);
+                Err(Failure::Cut(format!(
+                    "there are keys below {root} that are no nodes of ZooKeeper's clients"
+                )))
+            }
+            refusal => Err(refused(refusal.unwrap_or(ZnodeRefusal::Invalid))),
+        }
+    }
+
+    /// Steps of nobody's session.
+    pub(super) fn asked(&self, steps: Vec<ZnodeStep>) -> Znodes {
+        Znodes {
+            root: self.root.clone(),
+            now_ms: self.now_ms(),
+            is_super: true,
+            steps,
+            ..Znodes::default()
+        }
+    }
+}
+
+/// Does each of some units, in their order, at one revision.
+pub(super) async fn write(
+    frontend: &Frontend,
+    units: Vec<Znodes>,
+    deadline: Instant,
+) -> Result<(u64, Vec<ZnodesDone>), Failure> {
+    let count = units.len();
+    if count == 0 {
+        return Ok((0, Vec::new()));
+    }
+    let mut txn = TxnBuilder::new();
+    for unit in units {
+        txn = txn.operation(TxnOp::Znodes(unit));
+    }
+    let done = frontend.txn(txn.build(), None, deadline).await?.done;
+    if let Some(problem) = &done.problem {
+        let why = format!("it cannot be done: {:?}", problem.kind());
+        return Err(match problem.kind() {
+            ProblemKind::TooManyBytes => Failure::Told(caucus_zookeeper::Code::SystemError),
+            _ => Failure::Cut(why),
+        });
+    }
+    let answers = done.answers.into_iter().map(|answer| match answer.answer {
+        Some(TxnOpAnswer::Znodes(done)) => Some(done),
+        _ => None,
+    });
+    match answers.collect::<Option<Vec<_>>>() {
+        Some(answers) if answers.len() == count => Ok((done.revision, answers)),
+        // It was done before, and nobody knows any more what came of it.
+        _ => Err(Failure::Cut(
+            "what became of a write is forgotten".to_owned(),
+        )),
+    }
+}

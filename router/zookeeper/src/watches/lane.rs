@@ -1,0 +1,255 @@
+//! The watch of a whole tree, from which all clients of a node hear.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::Bytes;
+use caucus_access::{Frontend, Watches};
+use caucus_api::range::prefix_end;
+use caucus_api::shard::ZnodeId;
+use caucus_api::znode;
+use caucus_ring::Revision;
+use caucus_router::watch::{Event, WatchSpec, WatchUpdate};
+use caucus_zookeeper::EventType;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::table::{Happened, Kind, Reader, Table, Told};
+
+/// The only watch that it has.
+const WATCH: u64 = 0;
+
+/// One watch of a tree, and who hears from it.
+pub(in super::super) struct Lane {
+    frontend: Frontend,
+    root: Bytes,
+    table: Mutex<Table>,
+    stands: AtomicBool,
+    opening: tokio::sync::Mutex<()>,
+    /// All up to this revision has been told.
+    through: watch::Sender<u64>,
+    /// The highest revision that somebody waits for.
+    wanted: watch::Sender<u64>,
+}
+
+impl Lane {
+    pub(in super::super) fn new(frontend: &Frontend, root: Bytes) -> Lane {
+        Lane {
+            frontend: frontend.as_system(),
+            root,
+            table: Mutex::new(Table::new()),
+            stands: AtomicBool::new(false),
+            opening: tokio::sync::Mutex::default(),
+            through: watch::channel(0).0,
+            wanted: watch::channel(0).0,
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().expect("no panic under this lock")
+    }
+
+    /// Begins to watch, unless it does: whatever is read afterwards misses nothing.
+    pub(in super::super) async fn stand(
+        self: &Arc<Lane>,
+        deadline: Instant,
+    ) -> Result<(), caucus_router::Error> {
+        if self.stands.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let _opening = self.opening.lock().await;
+        if self.stands.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let mut watches = self.frontend.watches();
+        let spec = WatchSpec {
+            start: self.root.clone(),
+            end: Some(prefix_end(&self.root).unwrap_or_default()),
+            previous: true,
+            ..WatchSpec::default()
+        };
+        let from = watches.open(WATCH, &spec, deadline).await?;
+        self.through.send_replace(from.0.saturating_sub(1));
+        let mut wants = self.wanted.subscribe();
+        wants.mark_changed();
+        self.stands.store(true, Ordering::Release);
+        let this = self.clone();
+        tokio::spawn(async move { this.follow(watches, wants).await });
+        Ok(())
+    }
+
+    async fn follow(&self, mut watches: Watches, mut wants: watch::Receiver<u64>) {
+        loop {
+            let message = tokio::select! {
+                message = watches.next() => message,
+                Ok(()) = wants.changed() => {
+                    let revision = *wants.borrow_and_update();
+                    watches.reach(WATCH, Revision(revision));
+                    continue;
+                }
+            };
+            match message.update {
+                WatchUpdate::Events { events, through } => {
+                    self.tell(&events);
+                    self.through.send_if_modified(|known| {
+                        let is_new = through > *known;
+                        *known = through.max(*known);
+                        is_new
+                    });
+                }
+                WatchUpdate::Ended(end) => {
+                    tracing::debug!(?end, "the watch of a tree begins anew");
+                    break;
+                }
+            }
+        }
+        // Something may be missing: those who watch come back, and look themselves.
+        self.stands.store(false, Ordering::Release);
+        self.lock().cut_all();
+    }
+
+    fn tell(&self, events: &[Arc<Event>]) {
+        let mut table = self.lock();
+        if table.len() == 0 {
+            return;
+        }
+        // Of one revision nodes first, and then those above them, whose children have changed.
+        for together in events.chunk_by(|one, other| one.revision == other.revision) {
+            for is_directory in [false, true] {
+                for event in together {
+                    if event.key.ends_with(b"/") == is_directory {
+                        self.tell_of(event, &mut table);
+                    }
+                }
+            }
+        }
+    }
+
+    fn tell_of(&self, event: &Event, table: &mut Table) {
+        let path = znode::path(&self.root, &event.key);
+        let Some(path) = path.and_then(|path| Some(Arc::from(std::str::from_utf8(&path).ok()?)))
+        else {
+            return;
+        };
+        let shown = event.record.as_ref().or(event.previous.as_ref());
+        let Some(shown) = shown else { return };
+        let acl = match (&shown.znode, &shown.directory) {
+            (Some(znode), _) => &znode.acl,
+            (None, Some(directory)) => &directory.acl,
+            (None, None) => return,
+        };
+        let mut happened = Happened {
+            key: &event.key,
+            path,
+            what: EventType::NodeDeleted,
+            revision: event.revision,
+            acl,
+        };
+        let whats: &[EventType] = match &event.record {
+            None if shown.znode.is_some() => &[EventType::NodeDeleted],
+            // With its node.
+            None => &[],
+            Some(record) => match (&record.znode, &record.directory) {
+                (Some(_), _) if record.create_revision == event.revision => {
+                    match event.previous.is_some() {
+                        true => &[EventType::NodeDeleted, EventType::NodeCreated],
+                        false => &[EventType::NodeCreated],
+                    }
+                }
+                (Some(znode), _) if znode.data_revision == event.revision => {
+                    &[EventType::NodeDataChanged]
+                }
+                (None, Some(known)) if known.child_revision == event.revision => {
+                    &[EventType::NodeChildrenChanged]
+                }
+                // Another ACL.
+                _ => &[],
+            },
+        };
+        for what in whats {
+            happened.what = *what;
+            table.tell(&happened);
+        }
+    }
+
+    /// Waits until all up to a revision, which was granted, has been told.
+    pub(in super::super) async fn reach(&self, revision: u64) {
+        let mut through = self.through.subscribe();
+        if *through.borrow_and_update() >= revision {
+            return;
+        }
+        // If nobody listens, those who watch are being cut.
+        self.wanted.send_if_modified(|wanted| {
+            let is_higher = revision > *wanted;
+            *wanted = revision.max(*wanted);
+            is_higher
+        });
+        // The sender lives as long as this.
+        _ = through.wait_for(|through| *through >= revision).await;
+    }
+
+    /// A read begins whose answer sets a watch.
+    pub(in super::super) fn expect(&self, reader: &Reader, path: &str, kind: Kind) {
+        self.lock().add(reader, path, kind, 0, true);
+    }
+
+    /// It doesn't.
+    pub(in super::super) fn give_up(&self, reader: &Reader, path: &str, kind: Kind) {
+        self.lock().take_kept(reader, path, kind);
+    }
+
+    /// Its answer is written, and has shown all up to `seen`: the watch stands, or hears of what has happened since.
+    pub(in super::super) fn settle(
+        &self,
+        reader: &Reader,
+        path: &str,
+        kind: Kind,
+        seen: u64,
+    ) -> Option<Told> {
+        let mut table = self.lock();
+        let kept = table.take_kept(reader, path, kind).into_iter();
+        let mut since = kept.filter(|told| told.revision > seen);
+        if let Some(told) = since.next() {
+            return Some(told);
+        }
+        table.add(reader, path, kind, seen, false);
+        None
+    }
+
+    /// Adds a watch that hears of all above a revision.
+    pub(in super::super) fn add(&self, reader: &Reader, path: &str, kind: Kind, seen: u64) {
+        self.lock().add(reader, path, kind, seen, false);
+    }
+
+    pub(in super::super) fn has(
+        &self,
+        reader: &Reader,
+        path: &str,
+        kinds: &[Kind],
+        removes: bool,
+    ) -> bool {
+        self.lock().has(reader, path, kinds, removes)
+    }
+
+    pub(in super::super) fn leave(&self, reader: u64) {
+        self.lock().leave(reader);
+    }
+
+    /// A client has shown who it is.
+    pub(in super::super) fn identify(
+        &self,
+        reader: &mut Reader,
+        frontend: &Frontend,
+        ids: &[ZnodeId],
+    ) {
+        reader.become_known(frontend, ids);
+        self.lock().identify(reader);
+    }
+
+    /// Connections that watch, paths that are watched, and watches.
+    pub(in super::super) fn count(&self) -> (usize, usize, usize) {
+        let table = self.lock();
+        let (readers, paths) = table.sizes();
+        (readers, paths, table.len())
+    }
+}

@@ -1,0 +1,375 @@
+//! Who wants to hear what. Pure, but for the queues that events go into.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use caucus_access::{Asks, Frontend};
+use caucus_accounts::Access;
+use caucus_api::shard::{ZnodeAcl, ZnodeId};
+use caucus_api::znode::{self, permission};
+use caucus_zookeeper::EventType;
+use metrics::{Gauge, gauge};
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use crate::acl::is_super;
+use crate::metrics::WATCHES;
+
+/// Events that are kept for a watch whose read is under way: a connection that needs more is closed.
+const KEPT_MAX: usize = 1000;
+
+/// What a watch is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(in super::super) enum Kind {
+    /// A node and its data, once.
+    Data,
+    /// A node's children, once.
+    Child,
+    /// A node, its data and its children, from now on.
+    Persistent,
+    /// A node and all below it, from now on.
+    Recursive,
+}
+
+impl Kind {
+    fn hears(self, what: EventType) -> bool {
+        match self {
+            Kind::Data => what != EventType::NodeChildrenChanged,
+            Kind::Child => {
+                matches!(
+                    what,
+                    EventType::NodeChildrenChanged | EventType::NodeDeleted
+                )
+            }
+            Kind::Persistent => true,
+            Kind::Recursive => what != EventType::NodeChildrenChanged,
+        }
+    }
+
+    fn is_once(self) -> bool {
+        matches!(self, Kind::Data | Kind::Child)
+    }
+}
+
+/// An event that a client hears of.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in super::super) struct Told {
+    pub(in super::super) revision: u64,
+    pub(in super::super) what: EventType,
+    pub(in super::super) path: Arc<str>,
+}
+
+/// A connection that may watch.
+#[derive(Clone)]
+pub(in super::super) struct Reader {
+    pub(super) number: u64,
+    events: mpsc::Sender<Told>,
+    /// Ends the connection: its client comes back, and sets its watches again.
+    pub(super) cut: CancellationToken,
+    frontend: Frontend,
+    ids: Arc<[ZnodeId]>,
+    /// Its watches, as the table counts them.
+    watches: Arc<AtomicUsize>,
+}
+
+impl Reader {
+    pub(in super::super) fn new(
+        number: u64,
+        events: mpsc::Sender<Told>,
+        cut: CancellationToken,
+        frontend: &Frontend,
+        ids: &[ZnodeId],
+    ) -> Reader {
+        Reader {
+            number,
+            events,
+            cut,
+            frontend: frontend.clone(),
+            ids: ids.into(),
+            watches: Arc::default(),
+        }
+    }
+
+    /// Whether it watches anything; if not, all that it was to hear waits in its queue.
+    pub(in super::super) fn watches(&self) -> bool {
+        self.watches.load(Ordering::Acquire) > 0
+    }
+
+    pub(super) fn become_known(&mut self, frontend: &Frontend, ids: &[ZnodeId]) {
+        self.frontend = frontend.clone();
+        self.ids = ids.into();
+    }
+
+    /// Whether it may know of a node.
+    fn may_hear(&self, key: &[u8], acl: &[ZnodeAcl]) -> bool {
+        (is_super(&self.ids) || znode::allows(acl, &self.ids, permission::READ))
+            && !matches!(
+                self.frontend.judge(&Asks::Key(Access::Read, key)),
+                Some(Err(_))
+            )
+    }
+
+    fn tell(&self, told: Told) {
+        if self.events.try_send(told).is_err() {
+            self.cut.cancel();
+        }
+    }
+
+    /// Tells what a watch hears of, unless another one has; whether the watch stays.
+    fn stays(&self, watch: &mut Watch, happened: &Happened<'_>, heard: &mut HashSet<u64>) -> bool {
+        let told = Told {
+            revision: happened.revision,
+            what: happened.what,
+            path: happened.path.clone(),
+        };
+        // Also if the client may not know of it, a watch that hears once has heard.
+        let may_hear = self.may_hear(happened.key, happened.acl);
+        if let Some(kept) = &mut watch.kept {
+            match kept.len() < KEPT_MAX {
+                true => kept.extend(may_hear.then_some(told)),
+                false => self.cut.cancel(),
+            }
+            return true;
+        }
+        if may_hear && heard.insert(self.number) {
+            self.tell(told);
+        }
+        !watch.kind.is_once()
+    }
+}
+
+/// A watch.
+struct Watch {
+    kind: Kind,
+    /// What has happened since its read began; `None`: its answer is written.
+    kept: Option<Vec<Told>>,
+    /// Nothing at or below this revision is told.
+    seen: u64,
+}
+
+/// A connection with what it watches.
+struct Known {
+    reader: Reader,
+    watches: HashMap<Arc<str>, Vec<Watch>>,
+}
+
+/// What has happened to a node.
+pub(super) struct Happened<'a> {
+    pub(super) key: &'a [u8],
+    pub(super) path: Arc<str>,
+    pub(super) what: EventType,
+    pub(super) revision: u64,
+    pub(super) acl: &'a [ZnodeAcl],
+}
+
+/// All watches of a node's clients.
+///
+/// Many may watch one node, and one may watch many: neither is looked through for the sake of a single watch.
+pub(super) struct Table {
+    known: HashMap<u64, Known>,
+    /// Who watches a path.
+    paths: HashMap<Arc<str>, HashSet<u64>>,
+    count: usize,
+    /// Of those, the ones with all below.
+    recursive: usize,
+    shown: Gauge,
+}
+
+impl Table {
+    pub(super) fn new() -> Table {
+        Table {
+            known: HashMap::new(),
+            paths: HashMap::new(),
+            count: 0,
+            recursive: 0,
+            shown: gauge!(WATCHES),
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.count
+    }
+
+    /// Connections that watch, and paths that are watched.
+    pub(super) fn sizes(&self) -> (usize, usize) {
+        (self.known.len(), self.paths.len())
+    }
+
+    /// Adds a watch; `kept`: its read is under way.
+    pub(super) fn add(&mut self, reader: &Reader, path: &str, kind: Kind, seen: u64, kept: bool) {
+        let path = match self.paths.get_key_value(path) {
+            Some((path, _)) => path.clone(),
+            None => Arc::from(path),
+        };
+        let known = self.known.entry(reader.number).or_insert_with(|| Known {
+            reader: reader.clone(),
+            watches: HashMap::new(),
+        });
+        let watches = known.watches.entry(path.clone()).or_default();
+        let is_same = |watch: &Watch| watch.kind == kind && watch.kept.is_none();
+        if !kept && watches.iter().any(is_same) {
+            return;
+        }
+        // Most have one, and there are many of them.
+        watches.reserve_exact(1);
+        watches.push(Watch {
+            kind,
+            kept: kept.then(Vec::new),
+            seen,
+        });
+        self.paths.entry(path).or_default().insert(reader.number);
+        reader.watches.fetch_add(1, Ordering::Release);
+        self.count += 1;
+        self.recursive += usize::from(kind == Kind::Recursive);
+        self.shown.set(self.count as f64);
+    }
+
+    /// Takes out the oldest watch whose read is under way; what has happened meanwhile.
+    pub(super) fn take_kept(&mut self, reader: &Reader, path: &str, kind: Kind) -> Vec<Told> {
+        let is_it = |watch: &Watch| watch.kind == kind && watch.kept.is_some();
+        let watch = self.remove(reader, path, is_it);
+        watch.and_then(|watch| watch.kept).unwrap_or_default()
+    }
+
+    /// Takes out the oldest watch of a path that is meant.
+    fn remove(
+        &mut self,
+        reader: &Reader,
+        path: &str,
+        is_it: impl Fn(&Watch) -> bool,
+    ) -> Option<Watch> {
+        let known = self.known.get_mut(&reader.number)?;
+        let watches = known.watches.get_mut(path)?;
+        let watch = watches.remove(watches.iter().position(is_it)?);
+        if watches.is_empty() {
+            known.watches.remove(path);
+            self.forget(reader.number, path);
+        }
+        reader.watches.fetch_sub(1, Ordering::Release);
+        self.count_out(1, usize::from(watch.kind == Kind::Recursive));
+        Some(watch)
+    }
+
+    /// A reader doesn't watch a path any more.
+    fn forget(&mut self, reader: u64, path: &str) {
+        if let Some(readers) = self.paths.get_mut(path) {
+            readers.remove(&reader);
+            if readers.is_empty() {
+                self.paths.remove(path);
+            }
+        }
+    }
+
+    fn count_out(&mut self, gone: usize, recursive: usize) {
+        self.count -= gone;
+        self.recursive -= recursive;
+        self.shown.set(self.count as f64);
+    }
+
+    /// Whether a reader has a watch of one of some kinds; `removes` it, and those of the other kinds.
+    pub(super) fn has(
+        &mut self,
+        reader: &Reader,
+        path: &str,
+        kinds: &[Kind],
+        removes: bool,
+    ) -> bool {
+        let is_one = |watch: &Watch| watch.kept.is_none() && kinds.contains(&watch.kind);
+        if !removes {
+            let known = self.known.get(&reader.number);
+            let watches = known.and_then(|known| known.watches.get(path));
+            return watches.is_some_and(|watches| watches.iter().any(is_one));
+        }
+        let mut found = false;
+        while self.remove(reader, path, is_one).is_some() {
+            found = true;
+        }
+        found
+    }
+
+    /// Takes out all that a connection has.
+    pub(super) fn leave(&mut self, reader: u64) {
+        let Some(known) = self.known.remove(&reader) else {
+            return;
+        };
+        let (mut gone, mut recursive) = (0, 0);
+        for (path, watches) in known.watches {
+            let of_all = watches.iter().filter(|watch| watch.kind == Kind::Recursive);
+            recursive += of_all.count();
+            gone += watches.len();
+            self.forget(reader, &path);
+        }
+        self.count_out(gone, recursive);
+    }
+
+    pub(super) fn identify(&mut self, reader: &Reader) {
+        if let Some(known) = self.known.get_mut(&reader.number) {
+            known.reader = reader.clone();
+        }
+    }
+
+    /// Ends the connections of all who watch.
+    pub(super) fn cut_all(&mut self) {
+        for known in self.known.values() {
+            known.reader.cut.cancel();
+        }
+    }
+
+    /// Tells everybody who wants to hear of it, each once.
+    pub(super) fn tell(&mut self, happened: &Happened<'_>) {
+        let mut heard = HashSet::new();
+        self.tell_at(&happened.path, happened, false, &mut heard);
+        if self.recursive == 0 || happened.what == EventType::NodeChildrenChanged {
+            return;
+        }
+        let mut above = &happened.path[..];
+        while above.len() > 1 {
+            above = match above.rfind('/') {
+                None | Some(0) => "/",
+                Some(slash) => &above[..slash],
+            };
+            self.tell_at(above, happened, true, &mut heard);
+        }
+    }
+
+    fn tell_at(
+        &mut self,
+        path: &str,
+        happened: &Happened<'_>,
+        is_above: bool,
+        heard: &mut HashSet<u64>,
+    ) {
+        let Some(readers) = self.paths.get_mut(path) else {
+            return;
+        };
+        let (all, mut gone) = (&mut self.known, 0);
+        readers.retain(|number| {
+            let Some(known) = all.get_mut(number) else {
+                return false;
+            };
+            let Some(watches) = known.watches.get_mut(path) else {
+                return false;
+            };
+            let before = watches.len();
+            watches.retain_mut(|watch| {
+                let hears = watch.kind.hears(happened.what)
+                    && (!is_above || watch.kind == Kind::Recursive)
+                    && happened.revision > watch.seen;
+                !hears || known.reader.stays(watch, happened, heard)
+            });
+            let (stays, less) = (!watches.is_empty(), before - watches.len());
+            if !stays {
+                known.watches.remove(path);
+            }
+            // Only now: until then it waits for what it is to hear.
+            known.reader.watches.fetch_sub(less, Ordering::Release);
+            gone += less;
+            stays
+        });
+        if readers.is_empty() {
+            self.paths.remove(path);
+        }
+        self.count_out(gone, 0);
+    }
+}
