@@ -239,11 +239,7 @@ async fn get(
             break;
         }
     }
-    let line = String::from_utf8_lossy(&answer);
-    let line = line.lines().next().unwrap_or_default().trim();
-    let code: Option<u16> = line
-        .strip_prefix("HTTP/1.")
-        .and_then(|rest| rest.split(' ').nth(1)?.parse().ok());
+    let code = status_code(&answer);
     let status = match code {
         Some(200..=299) => Status::Passing,
         Some(429) => Status::Warning,
@@ -256,6 +252,14 @@ async fn get(
     Ok((status, note))
 }
 
+/// The status code of a response, if its first line is a valid HTTP/1 status line. The headers are ignored.
+fn status_code(answer: &[u8]) -> Option<u16> {
+    let line = answer.split_inclusive(|byte| *byte == b'\n').next()?;
+    let mut response = httparse::Response::new(&mut []);
+    response.parse(line).ok()?;
+    response.code
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -264,6 +268,21 @@ mod tests {
     fn lease_authorization_recognizes_index_keys() {
         assert!(caucus_access::is_index_key(&index_key("web", "1")));
         assert!(!caucus_access::is_index_key(&instance_key("web", "1")));
+    }
+
+    #[test]
+    fn status_code_comes_from_the_first_line() {
+        for (answer, expected) in [
+            ("HTTP/1.1 200 OK\r\nnot a header\r\n\r\n", Some(200)),
+            ("HTTP/1.1 429 \r\n", Some(429)),
+            ("HTTP/1.0 503\n", Some(503)),
+            ("HTTP/1.1 204", Some(204)),
+            ("HTTP/1.1 2000 OK\r\n", None),
+            ("SSH-2.0-OpenSSH\r\n", None),
+            ("", None),
+        ] {
+            assert_eq!(status_code(answer.as_bytes()), expected, "{answer:?}");
+        }
     }
 
     #[test]
