@@ -26,13 +26,12 @@ use super::reply::{Answer, Body, streamed, whole};
 use super::sites::Sites;
 use super::traces::Watcher;
 use super::{
-    Backups, Hooks, MetricsText, Mounted, Mounts, ServerOptions, backup, batch, compact, kv,
-    listing, openapi, operator, probes, quotas, stream, txn, watch,
+    Backups, Hooks, MetricsText, Mounts, ServerOptions, backup, batch, compact, kv, listing,
+    openapi, operator, probes, quotas, stream, txn, watch,
 };
-use crate::metrics::{HttpMetrics, Route};
+use crate::metrics::HttpMetrics;
 use crate::recipes::Recipe;
-
-const KEY_PREFIX: &str = "/v1/kv/";
+use crate::route::{KEY_PREFIX, Route, route};
 
 /// Answers all requests of all connections.
 pub(super) struct Front {
@@ -371,66 +370,6 @@ fn is_stream(route: Route, parts: &Parts) -> bool {
     }
 }
 
-fn route(parts: &Parts, select: impl FnOnce(&Parts) -> Option<Mounted>) -> Route {
-    let path = parts.uri.path();
-    if path.starts_with(KEY_PREFIX) {
-        return Route::Key;
-    }
-    match select(parts) {
-        Some(Mounted::Grpc) => return Route::Grpc,
-        Some(Mounted::Gateway) => return Route::Gateway,
-        Some(Mounted::Console) => return Route::Console,
-        None => {}
-    }
-    match path {
-        "/v1/kv" => {
-            let names_key = parts
-                .uri
-                .query()
-                .is_some_and(|query| query.split('&').any(|pair| pair.starts_with("key64=")));
-            if names_key
-                || parts.method == http::Method::PUT
-                || parts.method == http::Method::DELETE
-            {
-                Route::Key
-            } else {
-                Route::Listing
-            }
-        }
-        "/v1/batch" => Route::Batch,
-        "/v1/compact" => Route::Compact,
-        "/v1/txn" => Route::Txn,
-        "/v1/watch" => Route::Watch,
-        "/v1/cluster" => Route::Cluster,
-        "/v1/ring" => Route::Ring,
-        "/v1/top" => Route::Top,
-        "/healthz" => Route::Healthz,
-        "/readyz" => Route::Readyz,
-        "/metrics" => Route::Metrics,
-        path if path.starts_with("/v1/") && !openapi::is_described(path) => Route::Other,
-        path => match path
-            .strip_prefix("/v1/")
-            .and_then(|rest| rest.split('/').next())
-        {
-            Some("cluster") => Route::Cluster,
-            Some("rebalance") => Route::Rebalance,
-            Some("nodes") => Route::Nodes,
-            Some("groups") => Route::Groups,
-            Some("vnodes") => Route::Vnodes,
-            Some("openapi.json" | "docs") => Route::Openapi,
-            Some("routes") => Route::Routes,
-            Some("auth") => Route::Auth,
-            Some("users") => Route::Users,
-            Some("roles") => Route::Roles,
-            Some("quotas") => Route::Quotas,
-            Some("backup") => Route::Backup,
-            Some("backups") => Route::Backups,
-            Some("restore") => Route::Restore,
-            _ => Recipe::of(path).map_or(Route::Other, Route::Recipe),
-        },
-    }
-}
-
 fn cold_routes(cold: Cold) -> axum::Router {
     axum::Router::new()
         .route("/v1/cluster", get(operator::cluster))
@@ -486,7 +425,7 @@ mod tests {
             assert!(route != Route::Other, "{path}");
             described.insert(route.name());
         }
-        let own = crate::metrics::OWN_ROUTES.iter().copied();
+        let own = crate::route::OWN_ROUTES.iter().copied();
         let recipes = Recipe::ALL.iter().copied().map(Route::Recipe);
         for name in own.chain(recipes).map(Route::name) {
             let is_api = name.starts_with("/v1/");

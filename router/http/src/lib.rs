@@ -43,6 +43,7 @@ mod problem;
 mod quotas;
 mod recipes;
 pub mod reply;
+mod route;
 mod sites;
 mod stream;
 pub mod traces;

@@ -6,95 +6,13 @@ use std::time::Duration;
 use http::{Method, StatusCode};
 use metrics::{Counter, Histogram, counter, histogram};
 
-use crate::recipes::Recipe;
+use crate::route::{ROUTES, Route};
 
 caucus_metrics::table! {
     /// HTTP requests answered, by route, method and status code
     pub HTTP_REQUESTS_TOTAL = describe_counter "caucus_http_requests_total" in Count by "route" "method" "code";
     /// Time from a request's head to its answer
     pub HTTP_REQUEST_DURATION_SECONDS = describe_histogram "caucus_http_request_duration_seconds" in Seconds by "route" "method";
-}
-
-macro_rules! routes {
-    ($($route:ident $name:literal,)*) => {
-        /// A place in the HTTP API: a label of bounded number.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub(crate) enum Route {
-            $($route,)*
-            Recipe(Recipe),
-        }
-
-        const ROUTES: usize = [$($name,)*].len() + Recipe::COUNT;
-
-        /// All but the recipes.
-        #[cfg(test)]
-        pub(crate) const OWN_ROUTES: &[Route] = &[$(Route::$route,)*];
-
-        impl Route {
-            pub(crate) fn name(self) -> &'static str {
-                match self {
-                    $(Route::$route => $name,)*
-                    Route::Recipe(recipe) => recipe.path(),
-                }
-            }
-
-            /// Its place in the table of handles.
-            fn index(self) -> usize {
-                enum Place { $($route,)* Recipe }
-                match self {
-                    $(Route::$route => Place::$route as usize,)*
-                    Route::Recipe(recipe) => Place::Recipe as usize + recipe as usize,
-                }
-            }
-        }
-    };
-}
-
-routes! {
-    Key "/v1/kv/{key}",
-    Listing "/v1/kv",
-    Batch "/v1/batch",
-    Compact "/v1/compact",
-    Txn "/v1/txn",
-    Watch "/v1/watch",
-    Cluster "/v1/cluster",
-    Ring "/v1/ring",
-    Top "/v1/top",
-    Rebalance "/v1/rebalance",
-    Nodes "/v1/nodes",
-    Groups "/v1/groups",
-    Vnodes "/v1/vnodes",
-    Routes "/v1/routes",
-    Auth "/v1/auth",
-    Users "/v1/users",
-    Roles "/v1/roles",
-    Quotas "/v1/quotas",
-    Backup "/v1/backup",
-    Backups "/v1/backups",
-    Restore "/v1/restore",
-    Healthz "/healthz",
-    Readyz "/readyz",
-    Metrics "/metrics",
-    Openapi "/v1/openapi.json",
-    Grpc "grpc",
-    Gateway "/v3",
-    Console "/console",
-    Other "other",
-}
-
-impl Route {
-    /// Whether operators change something there.
-    pub(crate) fn is_operated(self) -> bool {
-        matches!(
-            self,
-            Route::Cluster
-                | Route::Groups
-                | Route::Nodes
-                | Route::Vnodes
-                | Route::Routes
-                | Route::Rebalance
-        )
-    }
 }
 
 const METHODS: [&str; 6] = ["GET", "PUT", "POST", "DELETE", "HEAD", "other"];
