@@ -1,45 +1,36 @@
-//! ZooKeeper's protocol: its messages, as they go over a connection in both directions.
+//! ZooKeeper's protocol: its clients have a tree of nodes, which are keys like others (`caucus_api::znode`).
 //!
 //! ```text
-//!  client ── ConnectRequest ─▶ server      each behind its length, in jute (`jute`)
-//!         ◀─ ConnectResponse ──
-//!         ── xid, Request ────▶            many may be under way; answers come in their order
-//!         ◀─ ReplyHeader, Answer, or a WatcherEvent at any time
+//!  connection ─▶ pipeline: runs of requests ─▶ read  ─▶ Get, List                 one linearizable read for each
+//!       ▲                                   ╰▶ write ─▶ Znodes, many in one entry  rules are asked where they are executed
+//!       ╰── events ◀─ watches: one watch of the whole tree for all clients of a node
+//!
+//!  sessions are leases; `alive` keeps those alive that this node heard from
 //! ```
 //!
-//! ```
-//! use caucus_zookeeper::{Request, jute::Input};
+//! A connection that can't go on is closed, and says nothing: its client comes back, to this node or another one, and goes on
+//! with the session. That is so whenever it isn't known what became of a write.
 //!
-//! // exists("/a", watch)
-//! let mut input = Input::new(b"\0\0\0\x02/a\x01"[..].into());
-//! let request = Request::read(3, &mut input).unwrap();
-//! assert!(matches!(request, Request::Exists(asked) if asked.path == "/a" && asked.watch));
-//! ```
-//!
-//! Deliberately absent: whatever a server does with them.
+//! Deliberately absent: reads that may be old. What a client reads here is what there is.
 
-#[cfg(feature = "client")]
-pub mod client;
-mod code;
-pub mod jute;
-mod messages;
-pub mod path;
-mod request;
+mod acl;
+mod alive;
+mod client;
+mod connection;
+mod due;
+mod failure;
+mod greeting;
+mod metrics;
+mod pipeline;
+mod read;
+mod serve;
+mod session;
+mod stat;
+mod tree;
+mod watches;
+mod wire;
+mod words;
+mod write;
 
-pub use code::{Code, EventType, KeeperState};
-pub use messages::*;
-pub use request::{Answer, Done, Request, operation};
-
-/// The longest message, unless a server is told otherwise (`jute.maxbuffer`).
-pub const FRAME_BYTES_MAX: usize = 0xfffff;
-/// Answers to these come with these numbers: events, pings, who somebody is, and watches that are set again.
-pub mod xid {
-    /// Of an event.
-    pub const EVENT: i32 = -1;
-    /// Of a ping and its answer.
-    pub const PING: i32 = -2;
-    /// Of an `auth` and its answer.
-    pub const AUTH: i32 = -4;
-    /// Of `setWatches` and its answer.
-    pub const SET_WATCHES: i32 = -8;
-}
+pub use self::metrics::describe as describe_metrics;
+pub use serve::{GREETING_MAX, Options, Server};
