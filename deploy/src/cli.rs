@@ -2,12 +2,9 @@
 
 use std::path::PathBuf;
 
+use caucus_cli::{access, backup, cluster, compact, endpoints, kv, recipes, txn, watch};
+use caucus_server::{cert, dev, doctor, server};
 use clap::{Parser, Subcommand};
-
-use crate::{
-    access, backup, bench, cert, cluster, dev, doctor, endpoints, import, kv, recipes, server, txn,
-    watch,
-};
 
 /// Caucus: a sharded coordination service.
 #[derive(Debug, Parser)]
@@ -43,7 +40,7 @@ pub(crate) enum Command {
     /// Execute a transaction: if, then, else.
     Txn(txn::Args),
     /// Discard history up to a revision or an age.
-    Compact(crate::compact::Args),
+    Compact(compact::Args),
     /// Save a cluster, and look after what was saved.
     #[command(subcommand)]
     Backup(backup::Command),
@@ -51,7 +48,7 @@ pub(crate) enum Command {
     Restore(backup::RestoreArgs),
     /// Copy the data of another store.
     #[command(subcommand)]
-    Import(import::Command),
+    Import(caucus_import::Command),
     /// Show the cluster: its nodes, groups and their leaders; `status`: whether it is healthy.
     Cluster(cluster::Args),
     /// Say by the exit code whether nodes are ready: 0 if each of the endpoints is, else 1.
@@ -90,12 +87,15 @@ pub(crate) enum Command {
     /// Show and change how much there may be below a prefix.
     #[command(subcommand)]
     Quota(access::Quota),
+    /// Publish and read configuration; explain and check that of a server.
+    #[command(subcommand)]
+    Config(Config),
     #[command(flatten)]
     Recipe(recipes::Command),
     /// Make certificates for a laboratory.
     Cert(cert::Args),
     /// Put load on a cluster and report throughput and latency.
-    Bench(Box<bench::Args>),
+    Bench(Box<caucus_bench::Args>),
     /// Print a completion script.
     #[command(after_help = "Example:\n  source <(caucus completions bash)")]
     Completions {
@@ -108,4 +108,13 @@ pub(crate) enum Command {
         /// The directory that they go to.
         dir: PathBuf,
     },
+}
+
+/// The subcommands of `caucus config`, which come from two crates.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Config {
+    #[command(flatten)]
+    Server(server::ConfigCommand),
+    #[command(flatten)]
+    Recipe(recipes::config::Command),
 }

@@ -10,52 +10,24 @@
 //!   completions, man                    nothing runs
 //! ```
 //!
+//! This crate only parses the command line. The commands are in `caucus-server`, `caucus-cli`, `caucus-import` and
+//! `caucus-bench`, behind blocking functions, so that their code is compiled in those crates.
+//!
 //! Data goes to standard output and talk to standard error. Exit code 2: the command line, the
 //! configuration or the machine has to change first; 1: it was tried and failed.
-#![allow(
-    clippy::disallowed_methods,
-    reason = "the binary is where the real clock and real tasks are handed out"
-)]
 
-mod access;
 mod arguments;
-mod ask;
-mod backup;
-mod bench;
-mod cert;
 mod cli;
-mod cluster;
-mod compact;
-mod config;
-mod dev;
-mod doctor;
-mod endpoints;
-mod fatal;
-mod identity;
-mod import;
-mod json;
-mod kv;
-mod listen;
-mod logging;
 mod manual;
-mod node;
-mod output;
-mod ready;
-mod recipes;
-mod server;
-mod stream;
-mod text;
-mod txn;
-mod watch;
 
-use std::future::Future;
-use std::pin::Pin;
 use std::process::ExitCode;
 
+use caucus_cli::fatal::Fatal;
+use caucus_cli::run;
+use caucus_server::{cert, server};
 use clap::{CommandFactory, Parser};
 
-use cli::{Cli, Command};
-use fatal::Fatal;
+use cli::{Cli, Command, Config};
 
 const _: () = assert!(
     cfg!(feature = "planted") || !caucus_planted::COMPILED_IN,
@@ -67,7 +39,7 @@ const _: () = assert!(
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    allow_huge_pages(false);
+    caucus_server::allow_huge_pages(false);
     let words = arguments::arranged(&Cli::command(), std::env::args_os());
     match is_fit().and_then(|()| execute(Cli::parse_from(words).command)) {
         Ok(()) => ExitCode::SUCCESS,
@@ -78,15 +50,6 @@ fn main() -> ExitCode {
             ExitCode::from(fatal.code)
         }
     }
-}
-
-/// The allocator asks for pages of 2 MiB and uses little of most: 40 MiB of a node at rest. Where small ones can't be had
-/// it only takes more memory.
-fn allow_huge_pages(are_allowed: bool) {
-    #[cfg(target_os = "linux")]
-    let _ = rustix::thread::disable_transparent_huge_pages(!are_allowed);
-    #[cfg(not(target_os = "linux"))]
-    let _ = are_allowed;
 }
 
 /// A binary with bugs and places to fail at does nothing without one that is named.
@@ -113,54 +76,34 @@ fn execute(command: Command) -> Result<(), Fatal> {
     match command {
         Command::Server(args) => server::run(args),
         Command::Join(args) => server::join(args),
-        Command::Dev(args) => on_one_core(dev::run(args)),
-        Command::Kv(command) => on_one_core(kv::run(command)),
-        Command::Txn(args) => on_one_core(txn::run(args)),
-        Command::Watch(args) => on_one_core(watch::run(args)),
-        Command::Compact(args) => on_one_core(compact::run(args)),
-        Command::Backup(command) => on_one_core(backup::run(command)),
-        Command::Restore(args) => on_one_core(backup::restore(args)),
-        Command::Import(command) => on_one_core(import::run(command)),
-        Command::Ready(cluster) => on_one_core(ready::run(cluster)),
-        Command::Doctor(args) => on_one_core(doctor::run(args)),
-        Command::Cluster(args) => on_one_core(cluster::run(args)),
-        Command::Node(command) => on_one_core(cluster::node(command)),
-        Command::Group(command) => on_one_core(cluster::group(command)),
-        Command::Vnode(command) => on_one_core(cluster::vnode(command)),
-        Command::Ring(command) => on_one_core(cluster::ring(command)),
-        Command::Route(command) => on_one_core(cluster::route::run(command)),
-        Command::Rebalance(args) => on_one_core(cluster::rebalance::rebalance(args)),
-        Command::Top(args) => on_one_core(cluster::rebalance::top(args)),
-        Command::Auth(command) => on_one_core(access::auth(command)),
-        Command::User(command) => on_one_core(access::user(command)),
-        Command::Role(command) => on_one_core(access::role(command)),
-        Command::Quota(command) => on_one_core(access::quota(command)),
-        Command::Recipe(command) => exit_code(on_one_core(recipes::run(command))?),
+        Command::Dev(args) => caucus_server::run_dev(args),
+        Command::Kv(command) => run::kv(command),
+        Command::Txn(args) => run::txn(args),
+        Command::Watch(args) => run::watch(args),
+        Command::Compact(args) => run::compact(args),
+        Command::Backup(command) => run::backup(command),
+        Command::Restore(args) => run::restore(args),
+        Command::Import(command) => caucus_import::run(command),
+        Command::Ready(cluster) => run::ready(cluster),
+        Command::Doctor(args) => caucus_server::run_doctor(args),
+        Command::Cluster(args) => run::cluster(args),
+        Command::Node(command) => run::node(command),
+        Command::Group(command) => run::group(command),
+        Command::Vnode(command) => run::vnode(command),
+        Command::Ring(command) => run::ring(command),
+        Command::Route(command) => run::route(command),
+        Command::Rebalance(args) => run::rebalance(args),
+        Command::Top(args) => run::top(args),
+        Command::Auth(command) => run::auth(command),
+        Command::User(command) => run::user(command),
+        Command::Role(command) => run::role(command),
+        Command::Quota(command) => run::quota(command),
+        Command::Config(Config::Server(command)) => server::config(command),
+        Command::Config(Config::Recipe(command)) => run::config(command),
+        Command::Recipe(command) => run::recipe(command),
         Command::Cert(args) => cert::run(&args),
-        Command::Bench(args) => Ok(on_one_core(bench::run(*args))?),
+        Command::Bench(args) => caucus_bench::run(*args),
         Command::Completions { shell } => manual::completions(shell),
         Command::Man { dir } => manual::pages(&dir),
     }
-}
-
-/// The exit code of another command is this one's.
-fn exit_code(code: u8) -> Result<(), Fatal> {
-    let message = String::new();
-    match code {
-        0 => Ok(()),
-        code => Err(Fatal { code, message }),
-    }
-}
-
-/// Runs on the main thread alone. `dev` counts on it: the system ends its children when the
-/// *thread* that started them is gone.
-fn on_one_core<T>(future: impl Future<Output = T>) -> T {
-    // `block_on` would compile all that it polls in each of the places where it does.
-    let future: Pin<Box<dyn Future<Output = T> + '_>> = Box::pin(future);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    runtime
-        .expect("the system gives an event queue")
-        .block_on(future)
 }

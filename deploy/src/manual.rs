@@ -3,11 +3,11 @@
 use std::fs;
 use std::path::Path;
 
+use caucus_cli::fatal::Fatal;
+use caucus_cli::output::print_bytes;
 use clap::CommandFactory as _;
 
 use crate::cli::Cli;
-use crate::fatal::Fatal;
-use crate::output::print_bytes;
 
 /// Prints a completion script.
 pub(crate) fn completions(shell: clap_complete::Shell) -> Result<(), Fatal> {

@@ -17,7 +17,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 /// The crates that each may use, of those in this repository. Arrows go one way: pure rooms know nobody
 /// (but for `planted`, which is nothing in what is shipped), the three services know each other only
 /// through `api`.
-const ARROWS: [(&str, &str); 27] = [
+const ARROWS: [(&str, &str); 31] = [
     ("base2histogram", ""),
     ("display-more", ""),
     ("caucus-ring", ""),
@@ -60,10 +60,18 @@ const ARROWS: [(&str, &str); 27] = [
         "caucus-sim",
         "api backup engine frontend history node peer placement planted raft ring router shard",
     ),
+    // The tools do not depend on the server, so a change in the server does not rebuild them.
+    ("caucus-cli", "api backup sdk"),
+    ("caucus-bench", "cli etcd sdk tls zookeeper"),
     (
-        "caucus",
-        "api backup client engine etcd frontend node metrics peer placement planted raft ring router sdk shard tls zookeeper",
+        "caucus-import",
+        "api backup cli engine etcd sdk tls zookeeper",
     ),
+    (
+        "caucus-server",
+        "api backup cli engine frontend node metrics peer placement planted raft ring router sdk shard tls",
+    ),
+    ("caucus", "bench cli import planted server"),
     (
         "caucus-tests",
         "api client engine etcd history peer placement power planted raft ring router sdk shard tls zookeeper",

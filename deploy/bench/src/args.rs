@@ -1,0 +1,415 @@
+//! The options of `caucus bench`.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use caucus_cli::endpoints::{SignIn, TlsArgs, listed};
+use caucus_tls::Connector;
+use clap::ValueEnum;
+use http::HeaderValue;
+use serde::Serialize;
+
+use super::{Error, kubernetes};
+
+/// Load a running cluster and report throughput and latency.
+#[derive(Debug, Clone, clap::Args)]
+#[command(after_help = "\
+Examples:
+  caucus bench get --endpoints 127.0.0.1:7400 --clients 64 --duration 10s
+  caucus bench put --target etcd-grpc --endpoints 10.0.0.1:2379 -o json
+  caucus bench kubernetes --nodes 1000 --endpoints 127.0.0.1:7400 --duration 1m")]
+pub struct Args {
+    /// What the clients do.
+    #[arg(value_enum)]
+    pub(super) workload: Workload,
+
+    /// The system and the protocol under load.
+    #[arg(long, value_enum, default_value = "caucus")]
+    pub(super) target: Target,
+
+    /// Servers, separated by commas; connections are spread over them in turn.
+    #[arg(long, value_delimiter = ',', required = true)]
+    pub(super) endpoints: Vec<String>,
+
+    /// For https.
+    #[command(flatten)]
+    pub(super) tls: TlsArgs,
+
+    /// Who asks.
+    #[command(flatten)]
+    pub(super) sign_in: SignIn,
+
+    /// Made of `tls` when the first connection is opened.
+    #[arg(skip)]
+    pub(super) connector: OnceLock<Arc<Connector>>,
+
+    /// Logical clients; each has one request in flight.
+    #[arg(long, default_value_t = 256)]
+    pub(super) clients: usize,
+
+    /// Connections that the clients share.
+    ///
+    /// Default: one a client for HTTP/1.1 and ZooKeeper, which carry one request at a time here;
+    /// four an endpoint for gRPC, which carries many.
+    #[arg(long)]
+    pub(super) connections: Option<usize>,
+
+    /// Threads of the load generator [default: half of the cores, at least one].
+    #[arg(long)]
+    pub(super) threads: Option<usize>,
+
+    /// Number of different keys.
+    #[arg(long, default_value_t = 10_000)]
+    pub(super) keys: usize,
+
+    /// Directories that the keys are spread over: keys are `PREFIX/DIRECTORY/KEY`.
+    #[arg(long, default_value_t = 4096)]
+    pub(super) directories: usize,
+
+    /// First segment of all keys.
+    ///
+    /// With more than one segment all keys share one routing key of the default rule, and so one
+    /// data group.
+    #[arg(long, default_value = "/bench")]
+    pub(super) key_prefix: String,
+
+    /// Bytes of a value.
+    #[arg(long, default_value_t = 256)]
+    pub(super) value_size: usize,
+
+    /// Length of the measured window (`8s`, `500ms`, `2m`).
+    #[arg(long, default_value = "10s", value_parser = parse_duration)]
+    pub(super) duration: Duration,
+
+    /// Load before the measured window.
+    #[arg(long, default_value = "2s", value_parser = parse_duration)]
+    pub(super) warmup: Duration,
+
+    /// Requests a second of all clients together, if they keep up.
+    ///
+    /// Without it each client sends its next request as soon as it has the answer. With it the latency also counts how long
+    /// a request was held up by the one before.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    pub(super) rate: Option<u32>,
+
+    /// Share of gets in the mixed workload, in percent.
+    #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u8).range(0..=100))]
+    pub(super) mix: u8,
+
+    /// Puts in a request of the batch and pods workloads, or messages in one of the publish workload.
+    #[arg(long, default_value_t = 100)]
+    pub(super) batch_size: usize,
+
+    /// Topics of the publish workload.
+    #[arg(long, default_value_t = 16)]
+    pub(super) topics: usize,
+
+    /// Writers of the watchers and leases workloads.
+    #[arg(long, default_value_t = 16)]
+    pub(super) writers: usize,
+
+    /// Options of the kubernetes and pods workloads.
+    #[command(flatten)]
+    pub(super) kubernetes: kubernetes::Options,
+
+    /// Take it that the keys exist; otherwise each is written once before the load.
+    #[arg(long)]
+    pub(super) skip_preload: bool,
+
+    /// Server processes on this machine whose CPU time and memory are reported.
+    #[arg(long, value_delimiter = ',')]
+    pub(super) pids: Vec<u32>,
+
+    /// Form of the report.
+    #[arg(short, long, value_enum, default_value = "table")]
+    pub(super) output: Output,
+}
+
+/// What the clients do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Workload {
+    /// Overwrite one key a request.
+    Put,
+    /// Read one key a request, linearizable where the system has that as its default.
+    Get,
+    /// Gets and puts, divided by `--mix`.
+    Mixed,
+    /// Overwrite `--batch-size` keys a request (Caucus over HTTP only).
+    Batch,
+    /// If a key exists, overwrite it, else read it: one transaction (gRPC only).
+    Txn,
+    /// The same of two keys in different directories, for Caucus usually in two groups (gRPC only).
+    Txn2,
+    /// List all keys with their values; each whole listing is one operation (gRPC only).
+    List,
+    /// Take a lock that nobody else wants and give it back: both are one operation. Over gRPC with etcd's service of
+    /// locks, under a lease of the client's; with ZooKeeper by its recipe.
+    Lock,
+    /// Publish `--batch-size` messages a request (Caucus over HTTP only); a message is one operation.
+    Publish,
+    /// Each client watches one of the keys, while `--writers` overwrite them; an event at one watcher is one operation,
+    /// and its latency is from the put's begin (gRPC only).
+    Watchers,
+    /// All clients want the same lock; a turn is one operation, and its latency is the wait (gRPC only).
+    Waiters,
+    /// Each client has a lease that it keeps alive, while `--writers` write; a write is one operation. Then 10,000
+    /// leases with a key each end at once, while they write (gRPC only).
+    Leases,
+    /// The open-loop load of a Kubernetes cluster of `--nodes`, over etcd's gRPC API. The exit code is 1 unless all
+    /// latency objectives hold. The cluster's size determines the clients, keys, values and rates.
+    Kubernetes,
+    /// One `--operation` on `--keys` pods below `PREFIX/pods/`, over etcd's gRPC API. Values compress about 4:1, and
+    /// `--rate` selects an open loop. An interrupt ends the run with a report. The exit code is 1 if a request failed.
+    Pods,
+}
+
+/// The system and the protocol under load.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Target {
+    /// Caucus over HTTP/1.1 and JSON.
+    Caucus,
+    /// etcd's JSON gateway over HTTP/1.1.
+    EtcdJson,
+    /// What speaks etcd's gRPC API: etcd, and Caucus on its client port.
+    EtcdGrpc,
+    /// ZooKeeper over its own protocol.
+    Zookeeper,
+}
+
+impl Workload {
+    /// Whether it is more than a request each.
+    pub(super) fn is_scenario(self) -> bool {
+        matches!(
+            self,
+            Workload::Watchers | Workload::Waiters | Workload::Leases
+        )
+    }
+
+    /// Whether only the gRPC client has it.
+    fn is_grpc_only(self) -> bool {
+        match self {
+            Workload::Txn
+            | Workload::Txn2
+            | Workload::List
+            | Workload::Watchers
+            | Workload::Waiters
+            | Workload::Leases
+            | Workload::Kubernetes
+            | Workload::Pods => true,
+            Workload::Put
+            | Workload::Get
+            | Workload::Mixed
+            | Workload::Batch
+            | Workload::Lock
+            | Workload::Publish => false,
+        }
+    }
+}
+
+/// Form of the report.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum Output {
+    /// For people.
+    Table,
+    /// For programs.
+    Json,
+    /// The same, in YAML.
+    Yaml,
+}
+
+impl Args {
+    /// The value of the header that says who asks.
+    pub(super) fn authorization(&self) -> Option<HeaderValue> {
+        let (user, password) = self.sign_in.credentials().ok()??;
+        Some(caucus_sdk::authorization(user, password))
+    }
+
+    /// Fills in what depends on other options, and refuses what can't be run.
+    pub(super) fn validate(mut self) -> Result<Self, Error> {
+        let refuse = |message: &str| Err(Error::Options(message.to_owned()));
+        if let Err(fatal) = self.sign_in.credentials() {
+            return refuse(&fatal.message);
+        }
+        self.endpoints = listed(&self.endpoints);
+        if self.endpoints.is_empty() {
+            return refuse("--endpoints names no server");
+        }
+        if self.endpoints.iter().any(|endpoint| endpoint.contains('@')) {
+            return refuse(
+                "--endpoints: the benchmark takes credentials from --user, not from a URL",
+            );
+        }
+        self.validate_kubernetes()?;
+        self.validate_pods()?;
+        let counts = [
+            self.clients,
+            self.keys,
+            self.value_size,
+            self.batch_size,
+            self.topics,
+            self.writers,
+        ];
+        if counts.contains(&0) {
+            return refuse(
+                "--clients, --keys, --value-size, --batch-size, --topics and --writers start at 1",
+            );
+        }
+        let only_here = matches!(self.workload, Workload::Batch | Workload::Publish);
+        if only_here && self.target != Target::Caucus {
+            return refuse("the batch and publish workloads need --target caucus");
+        }
+        if self.workload == Workload::Lock && self.target == Target::EtcdJson {
+            return refuse("the lock workload has no --target etcd-json");
+        }
+        if self.workload.is_scenario() && self.rate.is_some() {
+            return refuse("the watchers, waiters and leases workloads have no --rate");
+        }
+        if matches!(self.workload, Workload::Lock | Workload::Publish) {
+            self.skip_preload = true;
+        }
+        if self.workload.is_grpc_only() && self.target != Target::EtcdGrpc {
+            return refuse(
+                "transactions, listings, watchers, waiters and leases need --target etcd-grpc",
+            );
+        }
+        if !self.key_prefix.starts_with('/') || self.key_prefix.ends_with('/') {
+            return refuse("--key-prefix begins with a slash and doesn't end with one");
+        }
+        self.directories = self.directories.clamp(1, self.keys);
+        if self.workload == Workload::Txn2 && self.directories < 2 {
+            return refuse("the txn2 workload needs two --directories");
+        }
+        let connections = self.connections.unwrap_or(match self.target {
+            Target::EtcdGrpc => 4 * self.endpoints.len(),
+            Target::Caucus | Target::EtcdJson | Target::Zookeeper => self.clients,
+        });
+        // A client of the pods workload uses all connections in turn.
+        let connections = match self.workload == Workload::Pods {
+            true => connections.max(1),
+            false => connections.clamp(1, self.clients),
+        };
+        self.connections = Some(connections);
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let threads = self.threads.unwrap_or(cores / 2);
+        self.threads = Some(threads.clamp(1, connections));
+        Ok(self)
+    }
+
+    /// Checks the options of the Kubernetes workload, which always uses gRPC.
+    fn validate_kubernetes(&mut self) -> Result<(), Error> {
+        let refuse = |message: &str| Err(Error::Options(message.to_owned()));
+        let options = &self.kubernetes;
+        if self.workload != Workload::Kubernetes {
+            return match options.nodes.is_some() || options.force {
+                true => refuse("--nodes and --force apply only to the kubernetes workload"),
+                false => Ok(()),
+            };
+        }
+        if options.nodes.is_none() {
+            return refuse("the kubernetes workload requires --nodes");
+        }
+        if self.rate.is_some() || self.skip_preload {
+            return refuse("the kubernetes workload has no --rate and no --skip-preload");
+        }
+        if self.duration.is_zero() || options.compact_interval.is_zero() {
+            return refuse("--duration and --compact-interval must be greater than 0");
+        }
+        if matches!(self.target, Target::EtcdJson | Target::Zookeeper) {
+            return refuse("the kubernetes workload requires etcd's gRPC API");
+        }
+        self.target = Target::EtcdGrpc;
+        Ok(())
+    }
+
+    /// Checks the options of the pods workload, which always uses gRPC.
+    fn validate_pods(&mut self) -> Result<(), Error> {
+        let refuse = |message: &str| Err(Error::Options(message.to_owned()));
+        let options = &self.kubernetes;
+        if (self.workload == Workload::Pods) != options.operation.is_some() {
+            return refuse("the pods workload requires --operation, and no other workload has it");
+        }
+        if options.watches > 0 && options.operation != Some(kubernetes::Operation::Update) {
+            return refuse("--watches applies only to --operation update");
+        }
+        let is_finite = options
+            .operation
+            .is_some_and(kubernetes::Operation::is_finite);
+        if options.first_key > 0 && (!is_finite || options.first_key >= self.keys) {
+            return refuse("--first-key applies only to fill and churn, and must be below --keys");
+        }
+        if is_finite && self.rate.is_some() {
+            return refuse("the operations fill and churn have no --rate");
+        }
+        if self.workload == Workload::Pods {
+            if matches!(self.target, Target::EtcdJson | Target::Zookeeper) {
+                return refuse("the pods workload requires etcd's gRPC API");
+            }
+            self.target = Target::EtcdGrpc;
+        }
+        Ok(())
+    }
+
+    /// Connections, after [`Args::validate`].
+    pub(super) fn connections(&self) -> usize {
+        self.connections.unwrap_or(self.clients)
+    }
+
+    /// Load threads, after [`Args::validate`].
+    pub(super) fn threads(&self) -> usize {
+        self.threads.unwrap_or(1)
+    }
+}
+
+/// Reads `8`, `8s`, `500ms` or `2m`.
+pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
+    let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
+    let count: u64 = digits
+        .parse()
+        .map_err(|_| format!("`{text}` is not a duration"))?;
+    match &text[digits.len()..] {
+        "" | "s" => Ok(Duration::from_secs(count)),
+        "ms" => Ok(Duration::from_millis(count)),
+        "m" => Ok(Duration::from_secs(60 * count)),
+        unit => Err(format!("unknown unit `{unit}`: use ms, s or m")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(clap::Parser)]
+    struct CommandLine {
+        #[command(flatten)]
+        args: Args,
+    }
+
+    #[test]
+    fn transactions_and_listings_need_grpc() {
+        let validate = |options: &str| {
+            let options = format!("bench {options} --endpoints a");
+            let line = <CommandLine as clap::Parser>::parse_from(options.split(' '));
+            line.args.validate().is_ok()
+        };
+        for workload in ["txn", "txn2", "list", "watchers", "waiters", "leases"] {
+            assert!(!validate(workload), "{workload}");
+            assert!(validate(&format!("{workload} --target etcd-grpc")));
+        }
+        assert!(!validate("txn2 --target etcd-grpc --directories 1"));
+        assert!(!validate("batch --target etcd-grpc"));
+        assert!(validate("put --rate 100"));
+        assert!(!validate("leases --target etcd-grpc --rate 100"));
+    }
+
+    #[test]
+    fn durations_are_read_with_their_units() {
+        assert_eq!(parse_duration("8"), Ok(Duration::from_secs(8)));
+        assert_eq!(parse_duration("8s"), Ok(Duration::from_secs(8)));
+        assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));
+        assert_eq!(parse_duration("2m"), Ok(Duration::from_secs(120)));
+        assert!(parse_duration("2h").is_err());
+        assert!(parse_duration("s").is_err());
+    }
+}

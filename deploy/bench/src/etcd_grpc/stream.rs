@@ -1,0 +1,49 @@
+//! The two directions of a streaming gRPC call.
+
+use bytes::{Bytes, BytesMut};
+use h2::{RecvStream, SendStream};
+use prost::Message;
+
+use super::line::{PREFIX_BYTES, broken, framed, length_of, succeeded};
+use crate::error::Failure;
+
+/// The requests of a call.
+pub(crate) struct Outgoing(pub(super) SendStream<Bytes>);
+
+impl Outgoing {
+    pub(crate) fn send(&mut self, message: &impl Message) -> Result<(), Failure> {
+        let sent = self.0.send_data(framed(message), false);
+        sent.map_err(|error| broken(&error))
+    }
+}
+
+/// The responses of a call.
+pub(crate) struct Incoming {
+    body: RecvStream,
+    buffer: BytesMut,
+}
+
+impl Incoming {
+    pub(super) fn new(body: RecvStream) -> Incoming {
+        let buffer = BytesMut::new();
+        Incoming { body, buffer }
+    }
+
+    /// The next message. The end of the stream is a failure.
+    pub(crate) async fn next<A: Message + Default>(&mut self) -> Result<A, Failure> {
+        while self.buffer.len() < length_of(&self.buffer).max(PREFIX_BYTES) {
+            let Some(piece) = self.body.data().await else {
+                let trailers = self.body.trailers().await.map_err(|error| broken(&error))?;
+                succeeded(&trailers.unwrap_or_default())?;
+                return Err(Failure::Refused("the server ended the stream".to_owned()));
+            };
+            let piece = piece.map_err(|error| broken(&error))?;
+            let released = self.body.flow_control().release_capacity(piece.len());
+            released.map_err(|error| broken(&error))?;
+            self.buffer.extend_from_slice(&piece);
+        }
+        let message = self.buffer.split_to(length_of(&self.buffer)).freeze();
+        let message = A::decode(message.slice(PREFIX_BYTES..));
+        message.map_err(|error| Failure::Refused(error.to_string()))
+    }
+}

@@ -1,0 +1,69 @@
+//! The options of the kubernetes and pods workloads.
+
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::args::parse_duration;
+
+/// The size of the simulated cluster, and what it may do to the store.
+#[derive(Debug, Clone, clap::Args)]
+#[group(id = "kubernetes")]
+pub(crate) struct Options {
+    /// Nodes of the simulated Kubernetes cluster; the kubernetes workload requires it.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=200_000))]
+    pub(crate) nodes: Option<u32>,
+
+    /// Keys per page in the lists of the kubernetes and pods workloads.
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
+    pub(super) page_size: u32,
+
+    /// Time between compactions of the kubernetes workload.
+    #[arg(long, default_value = "5m", value_parser = parse_duration)]
+    pub(crate) compact_interval: Duration,
+
+    /// Run the kubernetes workload although the store is not empty.
+    ///
+    /// The workload overwrites and deletes keys below --key-prefix, and its compactions discard the history of all keys.
+    #[arg(long)]
+    pub(crate) force: bool,
+
+    /// The operation of the pods workload, which requires it.
+    #[arg(long, value_enum)]
+    pub(crate) operation: Option<Operation>,
+
+    /// Index of the first key that the operations fill and churn write; the last one is --keys minus 1.
+    #[arg(long, default_value_t = 0)]
+    pub(crate) first_key: usize,
+
+    /// Watches with previous values that receive the events of the operation update.
+    #[arg(long, default_value_t = 0)]
+    pub(crate) watches: usize,
+}
+
+/// What the pods workload measures.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Operation {
+    /// Write each key once, `--batch-size` per transaction. With 1, each write is a conditional create.
+    Fill,
+    /// Create and delete each key once, `--batch-size` per transaction.
+    Churn,
+    /// Read a random key.
+    Get,
+    /// Overwrite a random key in a transaction that compares its revision.
+    Update,
+    /// Read the first page of `--page-size` keys, with the count of all keys.
+    FirstPage,
+    /// Count all keys.
+    Count,
+    /// Read all keys in pages of `--page-size` at one revision.
+    List,
+}
+
+impl Operation {
+    /// Whether it ends after the last key instead of after `--duration`.
+    pub(crate) fn is_finite(self) -> bool {
+        matches!(self, Operation::Fill | Operation::Churn)
+    }
+}

@@ -1,0 +1,216 @@
+//! The measurements of a run, compared with the objectives.
+
+use std::time::Duration;
+
+use serde::Serialize;
+
+use super::model::Model;
+use super::run::Run;
+use crate::process::Reading;
+use crate::report::{Latency, milliseconds};
+use crate::tally::Tally;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Verdict {
+    Held,
+    Missed,
+    NotMeasured,
+}
+
+/// One measurement and its verdict.
+#[derive(Debug, Serialize)]
+struct Objective {
+    name: &'static str,
+    verdict: Verdict,
+    /// Without a limit, the objective only requires success.
+    p99_limit_ms: Option<u64>,
+    samples: u64,
+    failures: u64,
+    first_error: Option<String>,
+    /// Of the successful requests; absent if there are none.
+    latency_us: Option<Latency>,
+}
+
+impl Objective {
+    fn new(name: &'static str, p99_limit_ms: Option<u64>, tally: &Tally) -> Objective {
+        let latency_us = (tally.requests > 0).then(|| Latency::of(tally));
+        let verdict = match (&latency_us, p99_limit_ms) {
+            _ if tally.errors > 0 => Verdict::Missed,
+            (None, _) => Verdict::NotMeasured,
+            (Some(latency), Some(limit)) if latency.p99 > limit * 1000 => Verdict::Missed,
+            (Some(_), _) => Verdict::Held,
+        };
+        Objective {
+            name,
+            verdict,
+            p99_limit_ms,
+            samples: tally.requests,
+            failures: tally.errors,
+            first_error: tally.first_error.clone(),
+            latency_us,
+        }
+    }
+
+    fn row(&self) -> String {
+        let figure = |pick: fn(&Latency) -> u64| {
+            let latency = self.latency_us.as_ref();
+            latency.map_or("-".to_owned(), |latency| milliseconds(pick(latency)))
+        };
+        row([
+            self.name,
+            &self.samples.to_string(),
+            &self.failures.to_string(),
+            &figure(|latency| latency.p50),
+            &figure(|latency| latency.p99),
+            &figure(|latency| latency.max),
+            &self
+                .p99_limit_ms
+                .map_or("-".to_owned(), |ms| ms.to_string()),
+            match self.verdict {
+                Verdict::Held => "held",
+                Verdict::Missed => "MISSED",
+                Verdict::NotMeasured => "NOT MEASURED",
+            },
+        ])
+    }
+}
+
+fn row([name, samples, failures, p50, p99, max, limit, verdict]: [&str; 8]) -> String {
+    format!("{name:<17}{samples:>9}{failures:>10}{p50:>10}{p99:>10}{max:>10}{limit:>11}  {verdict}")
+}
+
+/// The result of a run.
+#[derive(Debug, Serialize)]
+pub(crate) struct Report {
+    workload: &'static str,
+    endpoints: Vec<String>,
+    key_prefix: String,
+    #[serde(flatten)]
+    model: Model,
+    page_size: u32,
+    duration_s: f64,
+    /// Whether all objectives held.
+    passed: bool,
+    objectives: Vec<Objective>,
+    pods_listed: Option<i64>,
+    /// How late the load generator sent its requests. The latencies include this delay.
+    send_delay_us: Latency,
+    load_cpu_s: f64,
+    /// Of the processes of `--pids`.
+    server_cpu_s: Option<f64>,
+    server_rss_bytes_max: Option<u64>,
+}
+
+impl Report {
+    pub(super) fn new(run: &Run, duration: Duration, used: &Reading) -> Report {
+        let schedule = &run.schedule;
+        let objectives = [
+            ("writes", Some(100), &schedule.writes),
+            ("watch_lag", Some(1_000), &schedule.watch_lag),
+            ("progress", Some(100), &schedule.progress),
+            ("pod_list", Some(30_000), &schedule.pod_list),
+            ("api_server_start", None, &schedule.api_server_start),
+            ("compactions", None, &schedule.compactions),
+        ]
+        .map(|(name, limit, series)| Objective::new(name, limit, &series.tally.borrow()));
+        let servers = used.servers.iter();
+        let cpu_s = servers.clone().map(|usage| usage.cpu_seconds);
+        Report {
+            workload: "kubernetes",
+            endpoints: run.args.endpoints.clone(),
+            key_prefix: run.args.key_prefix.clone(),
+            model: run.model,
+            page_size: run.args.kubernetes.page_size,
+            duration_s: duration.as_secs_f64(),
+            passed: objectives.iter().all(|one| one.verdict == Verdict::Held),
+            objectives: objectives.into(),
+            pods_listed: run.pods_listed.get(),
+            send_delay_us: Latency::of(&schedule.send_delay.tally.borrow()),
+            load_cpu_s: used.own_cpu_seconds,
+            server_cpu_s: cpu_s.reduce(|sum, seconds| sum + seconds),
+            server_rss_bytes_max: servers.map(|usage| usage.rss_bytes_max).max(),
+        }
+    }
+
+    /// The names of the objectives that were missed or not measured.
+    pub(crate) fn unmet(&self) -> Vec<&'static str> {
+        let objectives = self.objectives.iter();
+        let unmet = objectives.filter(|objective| objective.verdict != Verdict::Held);
+        unmet.map(|objective| objective.name).collect()
+    }
+
+    pub(crate) fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("numbers and strings are JSON")
+    }
+
+    pub(crate) fn to_table(&self) -> String {
+        let (model, seconds) = (&self.model, self.duration_s);
+        let mut lines = vec![
+            format!(
+                "{} nodes, {} pods, {} API servers, {:.1} writes/s for {seconds:.1} s on {}\n",
+                model.nodes,
+                model.pods,
+                model.api_servers,
+                model.writes_per_s(),
+                self.endpoints.join(", ")
+            ),
+            row([
+                "objective",
+                "samples",
+                "failures",
+                "p50 ms",
+                "p99 ms",
+                "max ms",
+                "p99 limit",
+                "verdict",
+            ]),
+        ];
+        lines.extend(self.objectives.iter().map(Objective::row));
+        lines.push(format!(
+            "\nload generator: {:.2} cores, p99 of its send delay {} ms",
+            self.load_cpu_s / seconds,
+            milliseconds(self.send_delay_us.p99)
+        ));
+        if let (Some(cpu_s), Some(rss)) = (self.server_cpu_s, self.server_rss_bytes_max) {
+            let (cores, mebibytes) = (cpu_s / seconds, rss >> 20);
+            lines.push(format!(
+                "servers: {cores:.2} cores, peak RSS {mebibytes} MiB"
+            ));
+        }
+        for objective in &self.objectives {
+            if let Some(error) = &objective.first_error {
+                lines.push(format!("first error of {}: {error}", objective.name));
+            }
+        }
+        lines.join("\n") + "\n"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_objective_needs_samples_within_the_limit_and_no_failure() {
+        for (latencies_ms, fails, expected) in [
+            (&[5, 99][..], false, Verdict::Held),
+            (&[5, 101], false, Verdict::Missed),
+            (&[5; 1000], true, Verdict::Missed),
+            (&[], true, Verdict::Missed),
+            (&[], false, Verdict::NotMeasured),
+        ] {
+            let mut tally = Tally::new();
+            for &latency in latencies_ms {
+                tally.record_success(1, Duration::from_millis(latency));
+            }
+            if fails {
+                tally.record_failure("timed out", true);
+            }
+            assert_eq!(
+                Objective::new("writes", Some(100), &tally).verdict,
+                expected
+            );
+        }
+    }
+}

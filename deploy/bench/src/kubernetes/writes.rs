@@ -1,0 +1,156 @@
+//! The stored objects, and the conditional writes that change them.
+
+use bytes::Bytes;
+use caucus_etcd::OpRequest;
+use futures::{StreamExt as _, TryStreamExt as _};
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use super::api_server::ApiServer;
+use super::client::{Client, Outcome, delete, put, within};
+use super::model::{self, BUSY_KINDS, KINDS, Kind, Model};
+use super::run::Run;
+use crate::error::Failure;
+
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+const PRELOAD_CONCURRENCY: usize = 6;
+/// Objects per transaction of the preload. The largest objects stay below etcd's request limit of 1.5 MiB.
+const PRELOAD_BATCH: usize = 64;
+const EVENTS_PER_LEASE: usize = 1_000;
+
+/// The last known state of an object.
+#[derive(Default)]
+struct Object {
+    generation: i64,
+    /// 0 if the object does not exist.
+    mod_revision: i64,
+}
+
+/// All objects that receive writes. A write holds its object's lock, because it needs the revision of the previous write.
+pub(super) struct Objects {
+    pods: Vec<Mutex<Object>>,
+    nodes: Vec<Mutex<Object>>,
+    leases: Vec<Mutex<Object>>,
+    /// The current lease for events, and the number of events that it can still take.
+    event_lease: Mutex<(i64, usize)>,
+}
+
+impl Objects {
+    /// Writes the initial objects of all kinds.
+    pub(super) async fn preload(
+        servers: &[ApiServer],
+        prefix: &str,
+        model: &Model,
+    ) -> Result<Objects, Failure> {
+        let load = |kind: Kind, count: usize, bytes: usize| {
+            let batches = (0..count.div_ceil(PRELOAD_BATCH)).map(move |batch| async move {
+                let client = &servers[batch % servers.len()].client;
+                let indexes = batch * PRELOAD_BATCH..count.min((batch + 1) * PRELOAD_BATCH);
+                let create = |index| put(&kind.key(prefix, index, 0), bytes, 0);
+                let mod_revision = client.batch(indexes.clone().map(create)).await?;
+                let object = |_| {
+                    Mutex::new(Object {
+                        generation: 0,
+                        mod_revision,
+                    })
+                };
+                Ok::<_, Failure>(indexes.map(object).collect::<Vec<_>>())
+            });
+            let batches = futures::stream::iter(batches).buffered(PRELOAD_CONCURRENCY);
+            batches.try_concat()
+        };
+        let quiet = (BUSY_KINDS..KINDS)
+            .map(|kind| load(Kind(kind), model::QUIET_OBJECTS, model::QUIET_BYTES));
+        futures::future::try_join_all(quiet).await?;
+        Ok(Objects {
+            pods: load(Kind::PODS, model.pods, model::POD_BYTES).await?,
+            nodes: load(Kind::NODES, model.nodes, model::NODE_BYTES).await?,
+            leases: load(Kind::LEASES, model.nodes, model::HEARTBEAT_BYTES).await?,
+            event_lease: Mutex::new((0, 0)),
+        })
+    }
+
+    async fn lease_for_event(&self, client: &Client) -> Result<i64, Failure> {
+        let mut lease = self.event_lease.lock().await;
+        if lease.1 == 0 {
+            *lease = (client.grant().await?, EVENTS_PER_LEASE);
+        }
+        lease.1 -= 1;
+        Ok(lease.0)
+    }
+}
+
+/// One scheduled write.
+pub(super) struct Write<'a> {
+    pub(super) run: &'a Run,
+    pub(super) kind: Kind,
+    /// Its position among the writes of its kind.
+    pub(super) number: usize,
+    pub(super) due: Instant,
+}
+
+impl Write<'_> {
+    /// Performs the write and records its result.
+    pub(super) async fn perform(self) {
+        let result = within(self.due, WRITE_TIMEOUT, self.change_object()).await;
+        self.run.schedule.writes.record(self.due, result);
+    }
+
+    fn client(&self) -> &Client {
+        &self.run.servers[self.number % self.run.servers.len()].client
+    }
+
+    async fn change_object(&self) -> Result<(), Failure> {
+        let (objects, cluster) = (&self.run.objects, &self.run.model);
+        let node = self.number % cluster.nodes;
+        let (all, (index, bytes)) = match self.kind {
+            Kind::PODS => (&objects.pods, cluster.pod_write(self.number)),
+            Kind::NODES => (&objects.nodes, (node, Some(model::NODE_BYTES))),
+            Kind::LEASES => (&objects.leases, (node, Some(model::HEARTBEAT_BYTES))),
+            _ => return self.create_event().await,
+        };
+        let mut object = all[index].lock().await;
+        let key = self.kind.key(self.run.prefix(), index, object.generation);
+        match bytes {
+            Some(bytes) => self.send(&key, &mut object, put(&key, bytes, 0)).await,
+            None => {
+                self.send(&key, &mut object, delete(&key)).await?;
+                // The revision of the deletion makes the next name unique, also across runs.
+                object.generation = std::mem::take(&mut object.mod_revision);
+                Ok(())
+            }
+        }
+    }
+
+    async fn create_event(&self) -> Result<(), Failure> {
+        let run = self.run;
+        let lease = run.objects.lease_for_event(self.client()).await?;
+        let key = self.kind.key(run.prefix(), self.number, run.first_revision);
+        let change = put(&key, model::EVENT_BYTES, lease);
+        self.send(&key, &mut Object::default(), change).await
+    }
+
+    async fn send(
+        &self,
+        key: &Bytes,
+        object: &mut Object,
+        change: OpRequest,
+    ) -> Result<(), Failure> {
+        let previous = object.mod_revision;
+        // The event can arrive before the response.
+        self.run.deliveries.expect(key.clone(), previous, self.due);
+        match self.client().write(key.clone(), previous, change).await? {
+            Outcome::Applied(revision) => {
+                object.mod_revision = revision;
+                Ok(())
+            }
+            Outcome::Conflict(revision) => {
+                object.mod_revision = revision;
+                let key = String::from_utf8_lossy(key);
+                let message = format!("{key} has revision {revision}, expected {previous}");
+                Err(Failure::Refused(message))
+            }
+        }
+    }
+}

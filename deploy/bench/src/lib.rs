@@ -1,0 +1,96 @@
+//! `caucus bench`: a load generator.
+//!
+//! The kubernetes and pods workloads have drivers of their own. All other workloads are closed loops:
+//! every logical client has exactly one request in flight and sends the next one when the answer is
+//! there. The same keys and values go to Caucus (HTTP and etcd's gRPC), to etcd (gRPC and JSON
+//! gateway) and to ZooKeeper, so that the numbers compare.
+//!
+//! ```text
+//!   run ── prepare ──▶ thread 1: connect, preload ─┐
+//!    │                 thread n: connect, preload ─┤
+//!    │◀───────────────── prepared ─────────────────┘
+//!    ├── schedule ──▶  every client: request, answer, record, again
+//!    ├── reads /proc of the servers where the measured window begins and ends
+//!    └── report        one histogram, merged from the threads
+//! ```
+//!
+//! Invariant: an answer counts if it arrives inside the measured window, whatever it says; errors
+//! are never part of the latencies or of the throughput.
+//!
+//! Absent on purpose: pipelining and retries. A failed request is a counted error.
+#![allow(
+    clippy::disallowed_methods,
+    reason = "a load generator measures with the real clock and runs its own tasks"
+)]
+
+mod args;
+mod dial;
+mod driver;
+mod error;
+mod etcd_grpc;
+mod http;
+mod keyspace;
+mod kubernetes;
+mod process;
+mod report;
+mod scenario;
+mod tally;
+mod target;
+mod workload;
+mod zookeeper;
+
+use std::sync::Arc;
+
+use caucus_cli::fatal::Fatal;
+use caucus_cli::json::value_of;
+use caucus_cli::output::{Form, print_bytes};
+use caucus_cli::run::on_one_core;
+
+pub use args::Args;
+use error::Error;
+
+/// Runs one benchmark and prints its report to standard output.
+pub fn run(args: Args) -> Result<(), Fatal> {
+    Ok(on_one_core(measure(args))?)
+}
+
+async fn measure(args: Args) -> Result<(), Error> {
+    let args = Arc::new(args.validate()?);
+    if let Some(nodes) = args.kubernetes.nodes {
+        let report = kubernetes::drive(Arc::clone(&args), nodes).await?;
+        print(args.output, report.to_table(), report.to_json());
+        let unmet = report.unmet();
+        return match unmet.is_empty() {
+            true => Ok(()),
+            false => Err(Error::Unmet(unmet)),
+        };
+    }
+    if let Some(operation) = args.kubernetes.operation {
+        let report = kubernetes::drive_pods(Arc::clone(&args), operation).await?;
+        print(args.output, report.to_table(), report.to_json());
+        let count = report.errors;
+        return report
+            .first_error
+            .map_or(Ok(()), |first| Err(Error::Failures { count, first }));
+    }
+    let outcome = match args.workload.is_scenario() {
+        true => scenario::drive(&args).await?,
+        false => driver::drive(Arc::clone(&args)).await?,
+    };
+    let report = report::Report::new(&args, &outcome);
+    print(args.output, report.to_table(), report.to_json());
+    match report.requests {
+        0 => Err(Error::NoAnswer(report.first_error.unwrap_or_default())),
+        _ => Ok(()),
+    }
+}
+
+fn print(output: args::Output, table: String, json: String) {
+    let text = match output {
+        args::Output::Table => table,
+        args::Output::Json => json + "\n",
+        args::Output::Yaml => Form::Yaml.text(&value_of(&json)),
+    };
+    // A closed standard output is not an error.
+    _ = print_bytes(text.as_bytes());
+}

@@ -1,0 +1,343 @@
+//! `caucus auth`, `user`, `role` and `quota`: who may do what, and how much.
+
+use std::path::Path;
+
+use clap::{Subcommand, ValueEnum};
+use hyper::Method;
+use serde_json::{Value, json};
+
+use crate::ask::AskArgs;
+use crate::endpoints::Ask;
+use crate::fatal::Fatal;
+use crate::kv::encoded;
+use crate::text;
+
+/// `caucus auth`.
+#[derive(Debug, Subcommand)]
+pub enum Auth {
+    /// Show whether authentication is enabled, and the current user.
+    Status(AskArgs),
+    /// Enable authentication.
+    #[command(after_help = "The user root must exist first:
+  caucus user set root --roles root --new-password-from FILE")]
+    Enable(AskArgs),
+    /// Disable authentication. Users and roles are kept.
+    Disable(AskArgs),
+}
+
+/// `caucus user`.
+#[derive(Debug, Subcommand)]
+pub enum User {
+    /// All users.
+    List(AskArgs),
+    /// A user.
+    Get {
+        /// The user.
+        name: String,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: AskArgs,
+    },
+    /// Make a user, or change one. What isn't given stays.
+    #[command(after_help = "Examples:
+  caucus user set ann --roles app,status --new-password-from -   reads a line from standard input
+  caucus user set kube-apiserver --roles kube                    comes with a certificate for that name")]
+    Set {
+        /// The user.
+        name: String,
+        /// All roles that the user is to have, separated by commas.
+        #[arg(long, value_delimiter = ',', value_name = "ROLE")]
+        roles: Option<Vec<String>>,
+        /// A new password. Others on this machine may see it: a file is better.
+        #[arg(
+            long,
+            value_name = "PASSWORD",
+            conflicts_with = "new_password_from",
+            allow_hyphen_values = true
+        )]
+        new_password: Option<String>,
+        /// A file whose first line is the new password; `-`: standard input.
+        #[arg(long, value_name = "FILE")]
+        new_password_from: Option<String>,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: AskArgs,
+    },
+    /// Delete a user. What the user has open ends.
+    Delete {
+        /// The user.
+        name: String,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: AskArgs,
+    },
+}
+
+/// `caucus role`.
+#[derive(Debug, Subcommand)]
+pub enum Role {
+    /// All roles.
+    List(AskArgs),
+    /// A role.
+    Get {
+        /// The role.
+        name: String,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: AskArgs,
+    },
+    /// Create a role, or replace its permissions, duty and limits.
+    #[command(after_help = "Examples:
+  caucus role set app --readwrite /app/ --read /shared/ --readwrite /@lock/app-
+  caucus role set operator --duty rebalance --compact
+  caucus role set guest --read /shared/ --requests-per-s 100 --watches 10")]
+    Set {
+        /// The role.
+        name: String,
+        /// Keys with this prefix may be read; `/app/*` means `/app/`. This option and the next two can be repeated.
+        #[arg(long, value_name = "PREFIX")]
+        read: Vec<String>,
+        /// Keys with this prefix may be written.
+        #[arg(long, value_name = "PREFIX")]
+        write: Vec<String>,
+        /// Keys with this prefix may be read and written.
+        #[arg(long, value_name = "PREFIX")]
+        readwrite: Vec<String>,
+        /// What else it may do; each includes those before it.
+        #[arg(long, value_enum, default_value = "none")]
+        duty: Duty,
+        /// Grant the privilege to compact history. Without this option or --no-compact, an existing role keeps its setting.
+        #[arg(long)]
+        compact: bool,
+        /// Revoke the privilege to compact history.
+        #[arg(long, conflicts_with = "compact")]
+        no_compact: bool,
+        /// The limits to set.
+        #[command(flatten)]
+        limits: Limits,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: AskArgs,
+    },
+    /// Delete a role: all who have it lose it.
+    Delete {
+        /// The role.
+        name: String,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: AskArgs,
+    },
+}
+
+/// What each user with the role gets at one node; without a number, as much as there is.
+#[derive(Debug, clap::Args)]
+pub struct Limits {
+    /// The most requests a second of each user, at one node.
+    #[arg(long, value_name = "COUNT")]
+    requests_per_s: Option<u32>,
+    /// The most open watches of each user, at one node.
+    #[arg(long, value_name = "COUNT")]
+    watches: Option<u32>,
+    /// The most leases of each user, from one node.
+    #[arg(long, value_name = "COUNT")]
+    leases: Option<u32>,
+}
+
+impl Limits {
+    fn described(&self) -> Value {
+        json!({ "requests_per_s": self.requests_per_s, "watches": self.watches, "leases": self.leases })
+    }
+}
+
+/// `caucus quota`.
+#[derive(Debug, Subcommand)]
+pub enum Quota {
+    /// All quotas, and what there is.
+    List(AskArgs),
+    /// Set the quota on a prefix.
+    #[command(after_help = "Example:
+  caucus quota set /app/ --keys 10000 --bytes 67108864")]
+    Set {
+        /// The key prefix; `/app/*` means `/app/`.
+        prefix: String,
+        /// The most keys.
+        #[arg(long, value_name = "COUNT", required_unless_present = "bytes")]
+        keys: Option<u64>,
+        /// The most bytes of keys and values, without what they were before.
+        #[arg(long, value_name = "COUNT")]
+        bytes: Option<u64>,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: AskArgs,
+    },
+    /// Remove the quota on a prefix.
+    Remove {
+        /// As `list` shows it.
+        prefix: String,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: AskArgs,
+    },
+}
+
+/// See [`Role::Set`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Duty {
+    /// Nothing.
+    None,
+    /// See the state of the cluster.
+    Status,
+    /// Change nodes, groups, and what is where.
+    Rebalance,
+    /// Change users and roles.
+    Admin,
+}
+
+/// Runs `caucus auth`.
+pub(crate) async fn auth(command: Auth) -> Result<(), Fatal> {
+    let (target, ask) = match command {
+        Auth::Status(target) => (target, get("/v1/auth".to_owned())),
+        Auth::Enable(target) => (target, switch(true)),
+        Auth::Disable(target) => (target, switch(false)),
+    };
+    target.print(&ask).await
+}
+
+fn switch(is_on: bool) -> Ask {
+    put("/v1/auth".to_owned(), &json!({ "enabled": is_on }))
+}
+
+/// Runs `caucus user`.
+pub(crate) async fn user(command: User) -> Result<(), Fatal> {
+    let path = |name: &str| format!("/v1/users/{}", encoded(name));
+    let (target, ask) = match command {
+        User::List(target) => return list(target, "users").await,
+        User::Get { name, target } => (target, get(path(&name))),
+        User::Delete { name, target } => (target, delete(path(&name))),
+        User::Set {
+            name,
+            roles,
+            new_password,
+            new_password_from,
+            target,
+        } => {
+            let password = match new_password_from {
+                Some(file) => Some(first_line(&file)?),
+                None => new_password,
+            };
+            let mut body = json!({});
+            if let Some(password) = password {
+                body["password"] = password.into();
+            }
+            if let Some(roles) = roles {
+                let roles = roles.iter().map(|role| role.trim());
+                let roles = roles.filter(|role| !role.is_empty());
+                body["roles"] = roles.collect::<Vec<_>>().into();
+            }
+            (target, put(path(&name), &body))
+        }
+    };
+    target.print(&ask).await
+}
+
+/// Runs `caucus role`.
+pub(crate) async fn role(command: Role) -> Result<(), Fatal> {
+    let path = |name: &str| format!("/v1/roles/{}", encoded(name));
+    let (target, ask) = match command {
+        Role::List(target) => return list(target, "roles").await,
+        Role::Get { name, target } => (target, get(path(&name))),
+        Role::Delete { name, target } => (target, delete(path(&name))),
+        Role::Set {
+            name,
+            read,
+            write,
+            readwrite,
+            duty,
+            compact,
+            no_compact,
+            limits,
+            target,
+        } => {
+            let of = |access: &'static str, prefixes: Vec<String>| {
+                let prefixes = prefixes.into_iter();
+                prefixes
+                    .map(move |prefix| json!({ "access": access, "prefix": key_prefix(&prefix) }))
+            };
+            let permissions = of("read", read).chain(of("write", write));
+            let permissions = permissions.chain(of("readwrite", readwrite));
+            let duty = duty.to_possible_value();
+            let duty = duty.as_ref().map(|duty| duty.get_name());
+            let permissions: Vec<Value> = permissions.collect();
+            let limits = limits.described();
+            let mut body = json!({ "permissions": permissions, "duty": duty, "limits": limits });
+            if compact || no_compact {
+                body["privileges"] = Vec::from_iter(compact.then_some("compact")).into();
+            }
+            (target, put(path(&name), &body))
+        }
+    };
+    target.print(&ask).await
+}
+
+/// Runs `caucus quota`.
+pub(crate) async fn quota(command: Quota) -> Result<(), Fatal> {
+    let path = |prefix: &str| format!("/v1/quotas?prefix={}", encoded(key_prefix(prefix)));
+    let (target, ask) = match command {
+        Quota::List(target) => (target, get("/v1/quotas".to_owned())),
+        Quota::Remove { prefix, target } => (target, delete(path(&prefix))),
+        Quota::Set {
+            prefix,
+            keys,
+            bytes,
+            target,
+        } => (
+            target,
+            put(path(&prefix), &json!({ "keys": keys, "bytes": bytes })),
+        ),
+    };
+    let endpoints = target.cluster.connect()?;
+    let mut answer = endpoints.send_for_json(&ask).await?;
+    target.output.print(&answer["quotas"].take())
+}
+
+/// A prefix argument. A final `*` means "all keys with this prefix", as in `caucus txn`. Other patterns are not supported.
+fn key_prefix(argument: &str) -> &str {
+    let prefix = argument.strip_suffix('*').unwrap_or(argument);
+    if prefix.contains('*') || prefix.contains(",/") {
+        eprintln!(
+            "warning: `{prefix}` is one literal prefix; `*` and `,` inside it have no special meaning"
+        );
+    }
+    prefix
+}
+
+/// What stands in a list of the answer, a line each.
+async fn list(target: AskArgs, name: &str) -> Result<(), Fatal> {
+    let endpoints = target.cluster.connect()?;
+    let mut answer = endpoints.send_for_json(&get(format!("/v1/{name}"))).await?;
+    target.output.print(&answer[name].take())
+}
+
+/// A password as it stands in a file: a line end behind it is no part of it.
+fn first_line(file: &str) -> Result<String, Fatal> {
+    let text = text::read(Path::new(file))?;
+    let line = text.lines().next().unwrap_or_default();
+    match line.is_empty() {
+        true => Err(Fatal::setup(format!("{file}: the first line is empty"))),
+        false => Ok(line.to_owned()),
+    }
+}
+
+fn get(path: String) -> Ask {
+    Ask::new(Method::GET, path)
+}
+
+fn put(path: String, body: &Value) -> Ask {
+    Ask::new(Method::PUT, path)
+        .body(body.to_string())
+        .repeatable()
+}
+
+fn delete(path: String) -> Ask {
+    Ask::new(Method::DELETE, path)
+}

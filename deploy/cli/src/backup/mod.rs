@@ -1,0 +1,258 @@
+//! `caucus backup` and `caucus restore`.
+
+mod existing;
+mod keys;
+mod metered;
+mod remote;
+mod restoration;
+mod restore;
+
+use std::path::PathBuf;
+
+use caucus_backup::{Error, Manifest, Place, Wish};
+use clap::Subcommand;
+use serde_json::{Value, json};
+
+use self::existing::{Existing, warn_of_unreadable};
+use self::keys::KeyringArgs;
+pub use self::keys::read_key;
+pub use self::remote::Remote;
+pub use self::restoration::{Restoration, begin};
+pub use self::restore::RestoreArgs;
+pub(crate) use self::restore::restore;
+use crate::ask::AskArgs;
+use crate::clock::unix_ms;
+use crate::fatal::Fatal;
+use crate::output::{Form, print_bytes};
+
+/// `caucus backup`.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Make an incremental backup, or a full one if the cluster has none with this key.
+    #[command(after_help = "\
+All groups are saved at one revision while the cluster keeps serving. An interrupted backup is resumed.
+
+Examples:
+  caucus backup create /backups/caucus
+  caucus backup create s3://backups/caucus --full --key-file backup.key    with AWS_ACCESS_KEY_ID, AWS_ENDPOINT, ...
+  caucus backup create - > caucus.tar                                      a full one; unpack it to restore it")]
+    Create(CreateArgs),
+    /// List the backups in a destination, by cluster and then by revision.
+    List {
+        /// The folder or address that contains the backups.
+        place: String,
+        /// The output format.
+        #[arg(short, long, value_enum, default_value = "table")]
+        output: Form,
+    },
+    /// Read backups back, and report the first one that is damaged.
+    Verify {
+        /// The folder or address that contains the backups.
+        place: String,
+        /// The names of the backups, as `list` shows them [default: all].
+        backups: Vec<String>,
+        /// The encryption keys.
+        #[command(flatten)]
+        keys: KeyringArgs,
+    },
+    /// Delete backups.
+    Delete(DeleteArgs),
+}
+
+/// `caucus backup create`.
+#[derive(Debug, clap::Args)]
+pub struct CreateArgs {
+    /// A folder, `s3://BUCKET/PREFIX`, or `-` for a `tar` archive on standard output.
+    place: String,
+    /// Make a full backup, so that earlier ones can be deleted.
+    #[arg(long)]
+    full: bool,
+    /// A file with at least 32 characters that encrypt the backup. The backup cannot be read without it.
+    #[arg(long, value_name = "FILE", env = "CAUCUS_BACKUP_KEY_FILE")]
+    key_file: Option<PathBuf>,
+    #[command(flatten)]
+    target: AskArgs,
+}
+
+/// `caucus backup delete`.
+#[derive(Debug, clap::Args)]
+pub struct DeleteArgs {
+    /// The folder or address that contains the backups.
+    place: String,
+    /// The names of the backups, as `list` shows them. Incremental backups that build on them can no longer be restored.
+    #[arg(required_unless_present_any = ["older_than", "all"])]
+    backups: Vec<String>,
+    /// Delete the backups that no restore to the last DAYS days needs. Each cluster keeps its newest full backup.
+    #[arg(long, value_name = "DAYS", conflicts_with = "backups")]
+    older_than: Option<u64>,
+    /// Delete all backups of --cluster.
+    #[arg(long, requires = "cluster", conflicts_with_all = ["backups", "older_than"])]
+    all: bool,
+    /// The ID of the only cluster whose backups to delete, or its first digits.
+    #[arg(long, value_name = "ID", conflicts_with = "backups", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    cluster: Option<String>,
+}
+
+impl From<Error> for Fatal {
+    fn from(error: Error) -> Fatal {
+        let cause = match &error {
+            Error::NewestUnreadable { cause, .. } => &**cause,
+            error => error,
+        };
+        match cause {
+            Error::BadPlace { .. }
+            | Error::Open { .. }
+            | Error::NoBackup(_)
+            | Error::SeveralClusters(_)
+            | Error::PartOfTree(_)
+            | Error::NeedsKey(_)
+            | Error::WrongKey(_)
+            | Error::Unencrypted(_)
+            | Error::WeakKey
+            | Error::Newer { .. } => Fatal::setup(error),
+            _ => Fatal::failed(error),
+        }
+    }
+}
+
+/// Runs `caucus backup`.
+pub(crate) async fn run(command: Command) -> Result<(), Fatal> {
+    match command {
+        Command::Create(args) => create(args).await,
+        Command::List { place, output } => {
+            let Existing { place, backup } = Existing::open(&place)?;
+            let inventory = place.list().await?;
+            warn_of_unreadable(&inventory);
+            match backup {
+                Some(name) => print(output, std::slice::from_ref(inventory.named(&name)?)),
+                None => print(output, inventory.backups()),
+            }
+        }
+        Command::Verify {
+            place,
+            backups,
+            keys,
+        } => verify(&place, backups, &keys).await,
+        Command::Delete(args) => delete(args).await,
+    }
+}
+
+async fn create(args: CreateArgs) -> Result<(), Fatal> {
+    let key = args.key_file.as_deref().map(read_key).transpose();
+    let wish = Wish {
+        full: args.full,
+        key: key.map_err(Fatal::setup)?,
+        release: env!("CARGO_PKG_VERSION").to_owned(),
+        now_ms: unix_ms,
+    };
+    let source = Remote::new(args.target.cluster.connect()?);
+    if args.place == "-" {
+        let out = std::io::BufWriter::new(std::io::stdout());
+        let made = caucus_backup::write_tar(out, &source, &wish).await?;
+        eprintln!(
+            "saved {} entries at revision {}",
+            made.entries, made.revision
+        );
+        return Ok(());
+    }
+    let made = caucus_backup::create(&Place::open(&args.place)?, &source, &wish).await?;
+    for warning in &made.warnings {
+        eprintln!("warning: {warning}");
+    }
+    if made.backups.is_empty() {
+        eprintln!("nothing has changed since the last backup");
+    }
+    print(args.target.output, &made.backups)
+}
+
+async fn verify(place: &str, mut names: Vec<String>, keys: &KeyringArgs) -> Result<(), Fatal> {
+    let Existing { place, backup } = Existing::open(place)?;
+    let inventory = place.list().await?;
+    names.extend(backup);
+    if names.is_empty() {
+        names.extend(inventory.backups().iter().map(|one| one.id.clone()));
+        names.extend(inventory.unreadable().iter().map(|one| one.name.clone()));
+    }
+    if names.is_empty() {
+        return Err(Error::NoBackup("there".to_owned()).into());
+    }
+    let backups = names.iter().map(|name| inventory.named(name).cloned());
+    let backups: Vec<Manifest> = backups.collect::<Result<_, _>>()?;
+    caucus_backup::verify(&place, &backups, &keys.read()?).await?;
+    let is_orphan = |name: &&String| inventory.chain_to(name).is_err();
+    if let Some(name) = names.iter().rfind(is_orphan) {
+        eprintln!("warning: {name} cannot be restored: a backup that it builds on is missing");
+    }
+    eprintln!("{} backups are whole", backups.len());
+    Ok(())
+}
+
+async fn delete(args: DeleteArgs) -> Result<(), Fatal> {
+    let Existing { place, backup } = Existing::open(&args.place)?;
+    if let Some(backup) = backup {
+        return Err(Fatal::setup(format!(
+            "{}: this is the backup {backup}; give the destination that contains it",
+            args.place
+        )));
+    }
+    let mut names = args.backups;
+    if names.is_empty() {
+        let inventory = place.list().await?;
+        warn_of_unreadable(&inventory);
+        let backups = match &args.cluster {
+            Some(prefix) => inventory.matching(prefix)?,
+            None => inventory.backups(),
+        };
+        let selected = match args.older_than {
+            Some(days) => {
+                let before = unix_ms().saturating_sub(days.saturating_mul(86_400_000));
+                caucus_backup::expired(backups, before)
+            }
+            None => backups.iter().collect(),
+        };
+        names.extend(selected.into_iter().map(|backup| backup.id.clone()));
+    }
+    for name in &names {
+        place.remove(name).await?;
+        eprintln!("deleted {name}");
+    }
+    Ok(())
+}
+
+/// Prints backups. A table sorts its columns by name, but `cluster` comes last: scripts rely on the positions of the others.
+fn print(form: Form, backups: &[Manifest]) -> Result<(), Fatal> {
+    if form != Form::Table {
+        return form.print(&shown(backups));
+    }
+    let rows: Vec<Value> = backups.iter().map(columns).collect();
+    let table = form.text(&serde_json::value::to_raw_value(&rows).map_err(Fatal::failed)?);
+    let width = table.lines().map(str::len).max().unwrap_or(0);
+    let clusters = backups.iter().map(|backup| backup.cluster.as_str());
+    let lines = table.lines().zip(["cluster"].into_iter().chain(clusters));
+    let lines = lines.map(|(line, cluster)| format!("{line:width$}  {}\n", cluster.escape_debug()));
+    print_bytes(lines.collect::<String>().as_bytes())
+}
+
+/// Backups as they are listed.
+pub fn shown(backups: &[Manifest]) -> Value {
+    let one = |backup: &Manifest| {
+        let mut row = columns(backup);
+        row["cluster"] = backup.cluster.clone().into();
+        row
+    };
+    backups.iter().map(one).collect()
+}
+
+fn columns(backup: &Manifest) -> Value {
+    let stored = backup.parts.iter().map(|part| part.bytes);
+    json!({
+        "backup": backup.id,
+        "time": backup.time(),
+        "kind": backup.kind.as_str(),
+        "revision": backup.revision,
+        "entries": backup.entries,
+        "bytes": backup.bytes,
+        "stored_bytes": stored.fold(0, u64::saturating_add),
+        "encrypted": backup.key.is_some(),
+    })
+}

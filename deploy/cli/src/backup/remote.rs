@@ -1,0 +1,167 @@
+//! A cluster that is saved or restored, through its nodes.
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use caucus_backup::{Ask as Wanted, Contents, Refused, Source, Target};
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _};
+use http_body_util::BodyDataStream;
+use hyper::Method;
+use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName};
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use crate::endpoints::{Ask, Endpoints, Error};
+use crate::kv::encoded;
+
+/// A node that sends nothing for so long is gone.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// Leases that are kept alive with one request.
+const LEASES: usize = 10_000;
+/// A write is tried so often: a leader may be lost meanwhile.
+const ATTEMPTS: u32 = 30;
+
+/// See the module.
+pub struct Remote {
+    endpoints: Endpoints,
+    /// Names what it asks for, so that nothing is done twice.
+    name: String,
+}
+
+impl Remote {
+    /// Wraps the endpoints of a cluster.
+    pub fn new(endpoints: Endpoints) -> Remote {
+        let name = format!("restore-{:x}", fastrand::u64(..));
+        Remote { endpoints, name }
+    }
+
+    pub(super) fn endpoints(&self) -> &Endpoints {
+        &self.endpoints
+    }
+
+    async fn open(&self, wanted: Wanted) -> Result<Contents, Error> {
+        let mut path = "/v1/backup?".to_owned();
+        for (name, revision) in [("revision", wanted.revision), ("after", wanted.after)] {
+            if let Some(revision) = revision {
+                path += &format!("{name}={revision}&");
+            }
+        }
+        if !wanted.from.is_empty() {
+            path += &format!("from64={}", encoded(&BASE64_STANDARD.encode(&wanted.from)));
+        }
+        let ask = Ask::new(Method::GET, path);
+        let mut left = self.endpoints.len();
+        let answer = loop {
+            left -= 1;
+            let index = self.endpoints.in_use();
+            match self.endpoints.open(&ask).await {
+                Err(Error::NoAnswer { .. }) if left > 0 => self.endpoints.leave(index),
+                answer => break answer?,
+            }
+        };
+        let (head, body) = answer.into_parts();
+        let text = |name| text(&head.headers, name).unwrap_or_default();
+        let entries = futures::stream::unfold(BodyDataStream::new(body), |mut body| async {
+            match timeout(SILENCE_MAX, body.next()).await {
+                Ok(None) => None,
+                Ok(Some(Ok(some))) => Some((Ok(some), body)),
+                Ok(Some(Err(error))) => Some((Err(error.to_string()), body)),
+                Err(_) => Some((Err("the node has fallen silent".to_owned()), body)),
+            }
+        });
+        Ok(Contents {
+            cluster: text("caucus-cluster").to_owned(),
+            revision: text("caucus-revision").parse().unwrap_or(0),
+            entries: Box::pin(entries),
+        })
+    }
+
+    /// Sends something until it is done, or can't be.
+    async fn insist(&self, ask: &Ask) -> Result<Value, Error> {
+        let mut attempt = 1;
+        loop {
+            match self.endpoints.send_for_json(ask).await {
+                Err(error) if error.is_retryable() && attempt < ATTEMPTS => {
+                    attempt += 1;
+                    tokio::time::sleep(Duration::from_millis(500)).await;
+                }
+                answer => return answer,
+            }
+        }
+    }
+
+    async fn lease(&self, id: u64, ttl_s: u64) -> Result<u64, Error> {
+        let ask = Ask::new(Method::POST, "/v1/leases".to_owned());
+        let name = format!("{}-{id:x}", self.name);
+        let ask = ask.header(HeaderName::from_static("idempotency-key"), &name);
+        let own = ask.map_err(|error| Error::NoAnswer {
+            endpoint: String::new(),
+            reason: error.to_string(),
+            unsent: true,
+        })?;
+        let own = own.body(json!({ "ttl": ttl_s, "lease": format!("{id:x}") }).to_string());
+        let granted = match self.insist(&own.repeatable()).await {
+            // Its client lives, and has it for other keys.
+            Err(error) if error.code() == Some("lease_exists") => {
+                let new = json!({ "ttl": ttl_s }).to_string();
+                let new = Ask::new(Method::POST, "/v1/leases".to_owned()).body(new);
+                self.endpoints.send_for_json(&new).await?
+            }
+            granted => granted?,
+        };
+        let got = granted["lease"].as_str();
+        Ok(got
+            .and_then(|got| u64::from_str_radix(got, 16).ok())
+            .unwrap_or(id))
+    }
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name)?.to_str().ok()
+}
+
+impl Source for Remote {
+    fn read(&self, ask: Wanted) -> BoxFuture<'_, Result<Contents, Refused>> {
+        let opened = self.open(ask);
+        let refused = |error: Error| match error.code() {
+            Some("compacted") => Refused::Compacted,
+            _ => Refused::Other(error.to_string()),
+        };
+        async move { opened.await.map_err(refused) }.boxed()
+    }
+}
+
+impl Target for Remote {
+    fn write(&self, entries: Bytes) -> BoxFuture<'_, Result<(), String>> {
+        async move {
+            let ask = Ask::new(Method::POST, "/v1/restore".to_owned());
+            let ask = ask.header(CONTENT_TYPE, caucus_api::backup::MEDIA_TYPE);
+            let ask = ask.map_err(|error| error.to_string())?.body(entries);
+            let done = self.insist(&ask.repeatable()).await;
+            done.map(drop).map_err(|error| error.to_string())
+        }
+        .boxed()
+    }
+
+    fn grant(&self, id: u64, ttl_s: u64) -> BoxFuture<'_, Result<u64, String>> {
+        let granted = self.lease(id, ttl_s);
+        async move { granted.await.map_err(|error| error.to_string()) }.boxed()
+    }
+
+    fn keep_alive(&self, leases: Vec<u64>) -> BoxFuture<'_, Result<(), String>> {
+        async move {
+            for some in leases.chunks(LEASES) {
+                let some: Vec<String> = some.iter().map(|lease| format!("{lease:x}")).collect();
+                let ask = Ask::new(Method::POST, "/v1/leases/keepalive".to_owned());
+                let ask = ask.body(json!({ "leases": some }).to_string());
+                let done = self.insist(&ask.repeatable()).await;
+                done.map_err(|error| error.to_string())?;
+            }
+            Ok(())
+        }
+        .boxed()
+    }
+}

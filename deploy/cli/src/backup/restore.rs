@@ -1,0 +1,133 @@
+//! `caucus restore`.
+
+use std::num::NonZeroU64;
+
+use caucus_backup::{Chain, Inventory, When, Where};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use super::existing::{Existing, warn_of_unreadable};
+use super::keys::KeyringArgs;
+use super::restoration::Restoration;
+use crate::ask::AskArgs;
+use crate::fatal::Fatal;
+
+/// `caucus restore`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+The whole backup and the target are checked before anything is written. Leases restart, and revisions continue far above the old ones,
+so no watch or fencing token of an old client goes back. Keep clients away until the restore is complete.
+
+Examples:
+  caucus restore /backups/caucus                                             the newest backup, into an empty cluster of any size
+  caucus restore /backups/caucus 00000000000000081234-full-925f5c11
+  caucus restore /backups/caucus --cluster 925f5c11 --to-time 2026-12-21T09:30:00Z
+  caucus restore /backups/caucus --prefix /app/ --to-prefix /restored/app/   next to the keys of a running cluster")]
+pub struct RestoreArgs {
+    /// The folder or address that contains the backups.
+    place: String,
+    /// The name of the backup to restore, as `caucus backup list` shows it [default: the newest].
+    backup: Option<String>,
+    /// The ID of the cluster whose backups to use, or its first digits. Required if the destination has backups of several.
+    #[arg(long = "cluster", value_name = "ID")]
+    cluster_id: Option<String>,
+    /// Restore the state just after this revision.
+    #[arg(long, value_name = "REVISION", conflicts_with = "to_time")]
+    to_revision: Option<u64>,
+    /// Restore the last backup made at or before this time, such as 2026-12-21T09:30:00Z.
+    #[arg(long, value_name = "TIME")]
+    to_time: Option<String>,
+    /// Restore only keys with this prefix.
+    #[arg(long, default_value = "")]
+    prefix: String,
+    /// The prefix that replaces --prefix. The cluster must have no keys with it yet.
+    #[arg(long, value_name = "PREFIX")]
+    to_prefix: Option<String>,
+    /// Write at most this many bytes per second, to protect the clients of a running cluster [default: unlimited].
+    #[arg(long, value_name = "BYTES")]
+    bytes_per_second: Option<NonZeroU64>,
+    /// Check the backup and the target, and report what would be restored.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    keys: KeyringArgs,
+    #[command(flatten)]
+    target: AskArgs,
+}
+
+impl RestoreArgs {
+    fn when(&self) -> Result<When, Fatal> {
+        let Some(text) = &self.to_time else {
+            return Ok(self.to_revision.map_or(When::Latest, When::Revision));
+        };
+        let time = OffsetDateTime::parse(text, &Rfc3339).map_err(|_| {
+            Fatal::setup(format!(
+                "--to-time: `{text}` is not a time such as 2026-12-21T09:30:00Z"
+            ))
+        })?;
+        // `backup list` shows whole seconds, so a time without a fraction includes all of its second.
+        let rest_ms = if text.contains('.') { 0 } else { 999 };
+        let time_ms = (time.unix_timestamp_nanos() / 1_000_000).max(0) as u64;
+        Ok(When::Time(time_ms + rest_ms))
+    }
+
+    fn chain(&self, inventory: &Inventory, name: Option<&str>, when: When) -> Result<Chain, Fatal> {
+        let Some(name) = name else {
+            return Ok(inventory.chain(self.cluster_id.as_deref(), when)?);
+        };
+        if when != When::Latest || self.cluster_id.is_some() {
+            return Err(Fatal::setup(
+                "a backup's name cannot be combined with --cluster, --to-revision or --to-time",
+            ));
+        }
+        Ok(inventory.chain_to(name)?)
+    }
+}
+
+/// Runs `caucus restore`.
+pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Fatal> {
+    let when = args.when()?;
+    let Existing { place, backup } = Existing::open(&args.place)?;
+    let name = args.backup.as_deref().or(backup.as_deref());
+    let inventory = place.list().await?;
+    let chain = args.chain(&inventory, name, when)?;
+    let (keys, last) = (args.keys.read()?, chain.last());
+    let source = format!("the backup {}", last.id);
+    let is_whole = args.prefix.is_empty() && args.to_prefix.is_none();
+    let restoration = Restoration {
+        source: &source,
+        wanted: Where {
+            prefix: args.prefix.clone().into(),
+            to: args.to_prefix.clone().map(Into::into),
+        },
+        known: is_whole.then(|| chain.highest()),
+        revision: chain.until(),
+        if_empty: (name.is_none() && args.to_revision.is_none())
+            .then_some("see `caucus backup list`, and name the backup to restore"),
+        if_occupied: "restore into an empty cluster, or next to these keys with --to-prefix",
+        bytes_per_second: args.bytes_per_second,
+        dry_run: args.dry_run,
+    };
+    let done = restoration.run(&args.target.cluster, async |wanted, target| {
+        caucus_backup::restore((&place, &chain), &keys, wanted, target).await
+    });
+    let mut done = done.await?;
+    warn_of_unreadable(&inventory);
+    let mut links = chain.links().iter();
+    if let Some(link) = links.find(|link| link.key.is_some() && !link.has_mac()) {
+        let id = &link.id;
+        eprintln!(
+            "warning: the manifest of {id} is not authenticated: an earlier release wrote it"
+        );
+    }
+    if is_whole {
+        eprintln!(
+            "note: a backup contains no users, roles, quotas or routing rules; configure them and enable authentication again"
+        );
+    }
+    done["backup"] = last.id.clone().into();
+    done["backups"] = chain.links().iter().map(|link| link.id.clone()).collect();
+    done["cluster"] = last.cluster.clone().into();
+    done["time"] = last.time().into();
+    args.target.output.print(&done)
+}

@@ -1,0 +1,96 @@
+//! The checks for scripts: `caucus cluster status` and `caucus node safe-to-stop`. A failed check exits with 1.
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::{LOOK_EVERY, get, table};
+use crate::ask::AskArgs;
+use crate::fatal::Fatal;
+use crate::output::{Form, print_bytes};
+
+/// Options that repeat a check until it passes.
+#[derive(Debug, clap::Args)]
+pub struct Wait {
+    /// Repeat the check until it passes.
+    #[arg(long)]
+    pub(super) wait: bool,
+    /// Time after which --wait gives up and exits with 1. Without it, the wait has no limit.
+    #[arg(long, value_name = "SECONDS", requires = "wait")]
+    wait_timeout: Option<u32>,
+}
+
+impl Wait {
+    /// The last response of `path`: the first that passes, or the one at the end of the wait.
+    async fn poll(
+        &self,
+        target: &AskArgs,
+        path: &str,
+        passes: impl Fn(&Value) -> bool,
+    ) -> Result<Value, Fatal> {
+        let endpoints = target.cluster.connect()?;
+        let timeout = self
+            .wait_timeout
+            .map(|seconds| Duration::from_secs(seconds.into()));
+        let begun = Instant::now();
+        loop {
+            let response = endpoints.send_for_json(&get(path.to_owned())).await;
+            let may_change = match &response {
+                Ok(response) => !passes(response),
+                Err(error) => error.is_retryable(),
+            };
+            if !may_change || !self.wait || timeout.is_some_and(|t| begun.elapsed() >= t) {
+                return Ok(response?);
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+}
+
+/// Runs `caucus cluster status`.
+pub(super) async fn status(target: &AskArgs, wait: &Wait) -> Result<(), Fatal> {
+    let is_healthy = |cluster: &Value| cluster["status"] == "healthy";
+    let cluster = wait.poll(target, "/v1/cluster", is_healthy).await?;
+    match target.output {
+        Form::Table => print_bytes(table::told(&cluster).as_bytes())?,
+        form @ (Form::Json | Form::Yaml) => {
+            let fields = ["status", "problems", "epoch"];
+            let fields = fields.map(|name| (name.to_owned(), cluster[name].clone()));
+            form.print(&Value::from_iter(fields))?;
+        }
+    }
+    exit_code(is_healthy(&cluster))
+}
+
+/// Runs `caucus node safe-to-stop`.
+pub(super) async fn safe_to_stop(node: u32, target: &AskArgs, wait: &Wait) -> Result<(), Fatal> {
+    let is_safe = |verdict: &Value| verdict["safe"] == true;
+    let path = format!("/v1/nodes/{node}/safe-to-stop");
+    let verdict = wait.poll(target, &path, is_safe).await?;
+    match target.output {
+        Form::Table => {
+            let not = if is_safe(&verdict) { "" } else { "not " };
+            let mut text = format!("node {node} is {not}safe to stop\n");
+            let reasons = verdict["reasons"].as_array().into_iter().flatten();
+            for reason in reasons.filter_map(Value::as_str) {
+                // Writing to a string cannot fail.
+                let _ = writeln!(text, "  {reason}");
+            }
+            print_bytes(text.as_bytes())?;
+        }
+        form @ (Form::Json | Form::Yaml) => form.print(&verdict)?,
+    }
+    exit_code(is_safe(&verdict))
+}
+
+fn exit_code(passes: bool) -> Result<(), Fatal> {
+    match passes {
+        true => Ok(()),
+        false => Err(Fatal {
+            code: 1,
+            message: String::new(),
+        }),
+    }
+}

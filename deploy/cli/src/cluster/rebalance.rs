@@ -1,0 +1,203 @@
+//! What moves between groups: plans, and hot spots.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::ValueEnum;
+use hyper::Method;
+use serde_json::Value;
+
+use super::{ask, get, print, print_answer, show, wait_for};
+use crate::ask::AskArgs;
+use crate::endpoints::Ask;
+use crate::fatal::Fatal;
+use crate::output::Form;
+use crate::text;
+
+/// Options of `caucus rebalance`.
+#[derive(Debug, clap::Args)]
+pub struct Rebalance {
+    #[arg(value_enum, default_value = "status")]
+    what: Balancing,
+    /// For `apply`: a file with what `caucus rebalance plan -o json` has written, or `-`. Without it a plan is made now.
+    plan: Option<PathBuf>,
+    /// For `apply`: give the vnodes of the plan back to the groups that had them.
+    #[arg(long, requires = "plan")]
+    undo: bool,
+    /// For `apply`: return when everything is where it is to be.
+    #[arg(long)]
+    wait: bool,
+    #[command(flatten)]
+    target: AskArgs,
+}
+
+/// Something to do about vnodes that move by themselves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Balancing {
+    /// Show what moves.
+    Status,
+    /// Show what is going to move, and what holds it up.
+    Plan,
+    /// Let it move now, as a plan has it.
+    Apply,
+    /// Show what isn't as it is meant to be, and why.
+    Explain,
+    /// Let nothing begin to move by itself.
+    Pause,
+    /// Go on.
+    Resume,
+    /// Pause, and take back what has begun to move.
+    Abort,
+}
+
+/// Options of `caucus top`.
+#[derive(Debug, clap::Args)]
+pub struct Top {
+    /// What to put in order.
+    #[arg(long, value_enum, default_value = "group")]
+    by: By,
+    /// So many rows.
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    limit: u32,
+    /// Show it again after so many seconds, until Ctrl-C.
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
+    every: Option<u64>,
+    #[command(flatten)]
+    target: AskArgs,
+}
+
+/// Whatever requests can be counted by.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum By {
+    /// Groups.
+    Group,
+    /// Parts of the ring.
+    Vnode,
+    /// Directories of the busiest keys.
+    Directory,
+    /// The busiest keys, by a sample.
+    Key,
+}
+
+/// Runs `caucus rebalance`.
+pub(crate) async fn rebalance(asked: Rebalance) -> Result<(), Fatal> {
+    let is_apply = asked.what == Balancing::Apply;
+    if !is_apply && (asked.plan.is_some() || asked.wait) {
+        return Err(Fatal::setup(
+            "only `caucus rebalance apply` takes a plan, or --wait",
+        ));
+    }
+    let verb = match asked.what {
+        Balancing::Status => return print(asked.target, "/v1/rebalance".to_owned()).await,
+        Balancing::Plan => return print(asked.target, "/v1/rebalance/plan".to_owned()).await,
+        Balancing::Explain => return print(asked.target, "/v1/rebalance/explain".to_owned()).await,
+        Balancing::Apply => return apply(&asked).await,
+        Balancing::Pause => "pause",
+        Balancing::Resume => "resume",
+        Balancing::Abort => "abort",
+    };
+    let ask = Ask::new(Method::POST, format!("/v1/rebalance/{verb}"));
+    print_answer(&asked.target, &ask.repeatable()).await
+}
+
+/// Runs `caucus top`.
+pub(crate) async fn top(asked: Top) -> Result<(), Fatal> {
+    let by = asked.by.to_possible_value();
+    let by = by.as_ref().map_or("group", |by| by.get_name());
+    let path = format!("/v1/top?by={by}&limit={}", asked.limit);
+    loop {
+        print_answer(&asked.target, &get(path.clone())).await?;
+        let Some(seconds) = asked.every else {
+            return Ok(());
+        };
+        tokio::time::sleep(Duration::from_secs(seconds)).await;
+        println!();
+    }
+}
+
+async fn apply(asked: &Rebalance) -> Result<(), Fatal> {
+    let target = &asked.target;
+    let mut wanted = Ask::new(Method::POST, "/v1/rebalance/apply".to_owned());
+    if let Some(file) = &asked.plan {
+        let mut plan = read(file)?;
+        if asked.undo {
+            let now = ask(target, &get("/v1/rebalance".to_owned())).await?;
+            let vnodes = ask(target, &get("/v1/vnodes".to_owned())).await?;
+            reverse(&mut plan, &now["epoch"], &vnodes);
+        }
+        wanted = wanted.body(plan.to_string());
+    }
+    let answer = ask(target, &wanted).await?;
+    let epoch = answer["epoch"].as_u64();
+    show(answer, target.output)?;
+    if let (Some(file), false, Form::Table) = (&asked.plan, asked.undo, target.output) {
+        eprintln!(
+            "`caucus rebalance apply {} --undo` takes it back",
+            file.display()
+        );
+    }
+    match asked.wait {
+        true => {
+            // The node that answers may not have heard of the plan yet.
+            let left = |shown: &Value| match shown["epoch"].as_u64() < epoch {
+                true => 1,
+                false => left(shown),
+            };
+            wait_for("vnodes", target, "/v1/rebalance", left).await
+        }
+        false => Ok(()),
+    }
+}
+
+fn read(file: &Path) -> Result<Value, Fatal> {
+    let text = text::read(file)?;
+    let plan: Option<Value> = serde_json::from_str(&text).ok();
+    let plan = plan.filter(|plan| plan["steps"].is_array());
+    plan.ok_or_else(|| {
+        let file = file.display();
+        Fatal::setup(format!(
+            "{file}: no plan as `caucus rebalance plan -o json` writes it"
+        ))
+    })
+}
+
+/// Lets the vnodes that have got where they were to be go back. `vnodes`: where they are now.
+fn reverse(plan: &mut Value, epoch: &Value, vnodes: &Value) {
+    plan["epoch"] = epoch.clone();
+    let owner = |vnode: &Value| vnodes.get(vnode.as_u64()? as usize)?.get("group");
+    for step in plan["steps"].as_array_mut().into_iter().flatten() {
+        let (from, to) = (step["from"].take(), step["to"].take());
+        if let Some(moved) = step["vnodes"].as_array_mut() {
+            moved.retain(|vnode| owner(vnode) == Some(&to));
+        }
+        (step["from"], step["to"]) = (to, from);
+    }
+    if let Some(steps) = plan["steps"].as_array_mut() {
+        steps.retain(|step| step["vnodes"] != Value::Array(Vec::new()));
+    }
+}
+
+/// Vnodes that aren't yet where they are to be.
+fn left(shown: &Value) -> u64 {
+    let all = ["moves", "planned"].map(|name| shown[name].as_array());
+    let steps = all.into_iter().flatten().flatten();
+    steps.filter_map(|step| step["vnodes"].as_u64()).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn what_a_plan_has_moved_goes_back() {
+        let mut plan = json!({"epoch": 7, "steps": [{"from": 1, "to": 4, "vnodes": [0, 1]}]});
+        let vnodes = json!([{"vnode": 0, "group": 4}, {"vnode": 1, "group": 1}]);
+        reverse(&mut plan, &json!(9), &vnodes);
+        let back = json!({"epoch": 9, "steps": [{"from": 4, "to": 1, "vnodes": [0]}]});
+        assert_eq!(plan, back);
+        let shown = json!({"moves": [{"vnodes": 32}], "planned": [{"vnodes": 3}, {"vnodes": 4}]});
+        assert_eq!(left(&shown), 39);
+    }
+}

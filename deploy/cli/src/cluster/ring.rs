@@ -1,0 +1,123 @@
+//! The ring: who has which part of it.
+
+use clap::Subcommand;
+use hyper::Method;
+use serde_json::{Value, json};
+
+use super::{print, print_answer, wait_for};
+use crate::ask::AskArgs;
+use crate::endpoints::Ask;
+use crate::fatal::Fatal;
+use crate::kv::encoded;
+
+/// `caucus vnode`.
+#[derive(Debug, Subcommand)]
+pub enum Vnode {
+    /// All vnodes, with the group that owns each.
+    List {
+        /// Only those of this group.
+        #[arg(long)]
+        group: Option<u32>,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: AskArgs,
+    },
+    /// Give vnodes of one group to another, with all that is in them.
+    Move {
+        /// Their numbers.
+        #[arg(required = true)]
+        vnodes: Vec<u32>,
+        /// The group that gets them.
+        #[arg(long)]
+        to: u32,
+        /// Return when it has them.
+        #[arg(long)]
+        wait: bool,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: AskArgs,
+    },
+    /// One vnode.
+    Show {
+        /// Its number.
+        vnode: u32,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: AskArgs,
+    },
+}
+
+/// `caucus ring`.
+#[derive(Debug, Subcommand)]
+pub enum Ring {
+    /// The groups' shares of the ring, or the place of a key.
+    Show {
+        /// The key whose vnode, group and nodes are wanted.
+        #[arg(long)]
+        key: Option<String>,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: AskArgs,
+    },
+}
+
+/// Runs `caucus vnode`.
+pub(crate) async fn vnode(command: Vnode) -> Result<(), Fatal> {
+    match command {
+        Vnode::List {
+            group: None,
+            target,
+        } => print(target, "/v1/vnodes".to_owned()).await,
+        Vnode::List {
+            group: Some(group),
+            target,
+        } => print(target, format!("/v1/vnodes?group={group}")).await,
+        Vnode::Move {
+            vnodes,
+            to,
+            wait,
+            target,
+        } => {
+            let ask = Ask::new(Method::POST, "/v1/vnodes/move".to_owned());
+            let ask = ask.body(json!({ "vnodes": vnodes, "to": to }).to_string());
+            print_answer(&target, &ask.repeatable()).await?;
+            match wait {
+                true => moved(&target, &vnodes, to).await,
+                false => Ok(()),
+            }
+        }
+        Vnode::Show { vnode, target } => print(target, format!("/v1/vnodes/{vnode}")).await,
+    }
+}
+
+/// Runs `caucus ring`.
+pub(crate) async fn ring(Ring::Show { key, target }: Ring) -> Result<(), Fatal> {
+    let place = match key {
+        Some(key) => format!("/v1/ring?key={}", encoded(&key)),
+        None => "/v1/ring".to_owned(),
+    };
+    print(target, place).await
+}
+
+/// Returns when a group is gone, which it is a moment after its last vnode.
+pub(super) async fn emptied(target: &AskArgs, group: u32) -> Result<(), Fatal> {
+    let left = |groups: &Value| {
+        let mut groups = groups.as_array().into_iter().flatten();
+        let found = groups.find(|known| known["group"] == json!(group));
+        found.map_or(0, |known| known["vnodes"].as_u64().unwrap_or(0).max(1))
+    };
+    wait_for("vnodes", target, "/v1/groups", left).await
+}
+
+/// Returns when a group has all of these.
+async fn moved(target: &AskArgs, vnodes: &[u32], to: u32) -> Result<(), Fatal> {
+    let left = |there: &Value| {
+        let there = there.as_array().into_iter().flatten();
+        let there: Vec<u64> = there.filter_map(|one| one["vnode"].as_u64()).collect();
+        let missing = vnodes
+            .iter()
+            .filter(|vnode| !there.contains(&u64::from(**vnode)));
+        missing.count() as u64
+    };
+    wait_for("vnodes", target, &format!("/v1/vnodes?group={to}"), left).await
+}

@@ -1,0 +1,107 @@
+//! Routing rules: which part of a key decides where it is.
+
+use clap::{Subcommand, ValueEnum};
+use hyper::Method;
+use serde_json::json;
+
+use super::{print, print_answer};
+use crate::ask::AskArgs;
+use crate::endpoints::Ask;
+use crate::fatal::Fatal;
+use crate::kv::encoded;
+
+/// `caucus route`.
+#[derive(Debug, Subcommand)]
+pub enum Route {
+    /// The rules. For keys without one, the first two parts of the directory decide.
+    List(AskArgs),
+    /// Give the keys under a prefix a rule. There must be no key yet whose place it changes.
+    #[command(after_help = "Examples:
+  caucus route set /jobs/ key             spread the keys of a busy directory over all groups
+  caucus route set /tenants/ segments 3   keep /tenants/NAME/REGION/ together, not all of /tenants/NAME/
+  caucus route set /carts/ tag            keep keys with the same {tag} together")]
+    Set {
+        /// Ends with `/`.
+        prefix: String,
+        /// The part of a key that decides where it is.
+        #[arg(value_enum)]
+        rule: Rule,
+        /// With `segments`: their number, from the start of the key.
+        #[arg(required_if_eq("rule", "segments"))]
+        segments: Option<u32>,
+        /// The options of the change.
+        #[command(flatten)]
+        change: Change,
+    },
+    /// Take the rule of a prefix away. There must be no key whose place that changes.
+    Remove {
+        /// As `list` shows it.
+        prefix: String,
+        /// The options of the change.
+        #[command(flatten)]
+        change: Change,
+    },
+}
+
+/// Options of both changes.
+#[derive(Debug, clap::Args)]
+pub struct Change {
+    /// Only if the rules are at this version, as `list` shows it.
+    #[arg(long)]
+    if_version: Option<u64>,
+    #[command(flatten)]
+    target: AskArgs,
+}
+
+/// The part of a key that is hashed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Rule {
+    /// So many parts of the path.
+    Segments,
+    /// The whole directory.
+    Directory,
+    /// All of it: the keys of a directory are spread.
+    Key,
+    /// The first `{...}` behind the prefix.
+    Tag,
+}
+
+/// Runs `caucus route`.
+pub(crate) async fn run(command: Route) -> Result<(), Fatal> {
+    match command {
+        Route::List(target) => print(target, "/v1/routes".to_owned()).await,
+        Route::Set {
+            prefix,
+            rule,
+            segments,
+            change,
+        } => {
+            let word = rule.to_possible_value();
+            let word = word.as_ref().map(|word| word.get_name());
+            let mut body = json!({ "rule": word });
+            if let Some(segments) = segments {
+                body["segments"] = segments.into();
+            }
+            change
+                .make(Method::PUT, &prefix, Some(body.to_string()))
+                .await
+        }
+        Route::Remove { prefix, change } => change.make(Method::DELETE, &prefix, None).await,
+    }
+}
+
+impl Change {
+    async fn make(&self, method: Method, prefix: &str, body: Option<String>) -> Result<(), Fatal> {
+        let version = self.if_version;
+        let version = version.map_or_else(String::new, |version| format!("&if_version={version}"));
+        let ask = Ask::new(
+            method,
+            format!("/v1/routes?prefix={}{version}", encoded(prefix)),
+        );
+        let ask = match body {
+            Some(body) => ask.body(body),
+            None => ask,
+        };
+        print_answer(&self.target, &ask.repeatable()).await
+    }
+}

@@ -1,0 +1,87 @@
+//! `caucus compact`: discards history up to a revision or an age.
+
+use hyper::Method;
+use hyper::header::CONTENT_TYPE;
+use serde_json::{Value, json};
+
+use crate::ask::AskArgs;
+use crate::endpoints::{Ask, listed};
+use crate::fatal::Fatal;
+
+/// Options of `caucus compact`.
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("limit").args(["revision", "keep"]).required(true))]
+#[command(after_help = "\
+Examples:
+  caucus compact 17
+  caucus compact --keep 1h
+
+A node can map an age to a revision only for the time since its start. If no endpoint has run long enough, --keep discards
+nothing and exits with 1.")]
+pub struct Args {
+    /// Discard the values that were replaced or deleted up to this revision.
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    revision: Option<u64>,
+
+    /// Discard only history older than this, such as 90s, 30m, 1h or 7d; 0s discards all history.
+    #[arg(long, value_name = "AGE", value_parser = parse_seconds)]
+    keep: Option<u64>,
+
+    #[command(flatten)]
+    target: AskArgs,
+}
+
+/// Compacts, and prints the result.
+pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
+    let Some(seconds) = args.keep else {
+        let ask = request(&json!({ "revision": args.revision }))?;
+        return args.target.print(&ask).await;
+    };
+    let ask = request(&json!({ "keep_seconds": seconds }))?;
+    let mut cluster = args.target.cluster;
+    cluster.endpoints = listed(&cluster.endpoints);
+    let mut untried = cluster.endpoints.len();
+    loop {
+        match cluster.connect()?.send_for_text(&ask).await {
+            // Another node may have run for longer.
+            Err(error) if error.code() == Some("age_unknown") && untried > 1 => {
+                eprintln!("{error}; trying another node");
+                cluster.endpoints.rotate_left(1);
+                untried -= 1;
+            }
+            response => return args.target.output.print(&response?),
+        }
+    }
+}
+
+fn request(body: &Value) -> Result<Ask, Fatal> {
+    let ask = Ask::new(Method::POST, "/v1/compact".to_owned());
+    let ask = ask.header(CONTENT_TYPE, "application/json")?;
+    Ok(ask.body(body.to_string()))
+}
+
+/// The unit is mandatory: a number that was meant as hours must not be read as seconds.
+fn parse_seconds(text: &str) -> Result<u64, String> {
+    let units = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)];
+    let seconds = units.into_iter().find_map(|(unit, seconds)| {
+        let count: u64 = text.strip_suffix(unit)?.parse().ok()?;
+        count.checked_mul(seconds)
+    });
+    seconds
+        .ok_or_else(|| "expected a whole number and a unit (s, m, h or d), such as 1h".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_age_requires_a_unit() {
+        for (text, seconds) in [("0s", 0), ("30m", 1800), ("1h", 3600), ("7d", 604_800)] {
+            assert_eq!(parse_seconds(text), Ok(seconds));
+        }
+        for text in ["", "1", "h", "-1h", "1.5h", "5ms", "999999999999999999d"] {
+            assert!(parse_seconds(text).is_err(), "{text}");
+        }
+    }
+}

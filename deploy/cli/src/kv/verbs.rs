@@ -1,0 +1,340 @@
+//! One key, or one listing.
+
+use std::io::IsTerminal;
+use std::path::Path;
+
+use hyper::Method;
+use hyper::header::{CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH};
+use serde_json::value::RawValue;
+
+use super::{encoded, key_path};
+use crate::ask::AskArgs;
+use crate::endpoints::{Ask, Cluster};
+use crate::fatal::Fatal;
+use crate::json::{Object, Shape};
+use crate::output::{Form, print_bytes};
+use crate::text::read_bytes;
+
+/// Options of `caucus kv put`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  caucus kv put /config/limit 42 --json
+  caucus kv put /config/limit 43 --json --if-match 17      only if nobody has changed it since
+  caucus kv put /logo - --content-type image/png < logo.png")]
+pub struct PutArgs {
+    /// The key.
+    key: String,
+
+    /// The value; `-` reads it from standard input, byte for byte.
+    value: String,
+
+    /// The value is JSON.
+    #[arg(long, conflicts_with = "content_type")]
+    json: bool,
+
+    /// Media type of the value.
+    #[arg(long, default_value = "text/plain")]
+    content_type: String,
+
+    /// Only if the key is at this revision.
+    #[arg(long, value_name = "REVISION", conflicts_with = "if_absent")]
+    if_match: Option<u64>,
+
+    /// Only if the key doesn't exist.
+    #[arg(long)]
+    if_absent: bool,
+
+    #[command(flatten)]
+    target: AskArgs,
+}
+
+/// Sets a key.
+pub(super) async fn put(args: PutArgs) -> Result<(), Fatal> {
+    let value = bytes_of(&args.value)?;
+    let kind = if args.json {
+        "application/json"
+    } else {
+        &args.content_type
+    };
+    let mut ask = Ask::new(Method::PUT, key_path(&args.key)).header(CONTENT_TYPE, kind)?;
+    if args.if_absent {
+        ask = ask.header(IF_NONE_MATCH, "*")?;
+    }
+    if let Some(revision) = args.if_match {
+        ask = ask.header(IF_MATCH, &format!("\"{revision}\""))?;
+    }
+    args.target.print(&ask.body(value)).await
+}
+
+/// The bytes that are given, or standard input for `-`: bytes, which stay as they are.
+fn bytes_of(given: &str) -> Result<Vec<u8>, Fatal> {
+    match given {
+        "-" => read_bytes(Path::new(given)),
+        text => Ok(text.as_bytes().to_vec()),
+    }
+}
+
+/// Options of `caucus kv get`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  caucus kv get /config/limit
+  caucus kv get /config/limit --revision 17 -o json")]
+pub struct GetArgs {
+    /// The key.
+    key: String,
+
+    /// As it was then.
+    #[arg(long)]
+    revision: Option<u64>,
+
+    #[command(flatten)]
+    cluster: Cluster,
+
+    /// Print key, value, revisions and media type, instead of the bare value.
+    #[arg(short, long, value_enum)]
+    output: Option<Form>,
+}
+
+/// Prints a value as its bytes, or the whole answer.
+pub(super) async fn get(args: GetArgs) -> Result<(), Fatal> {
+    let endpoints = args.cluster.connect()?;
+    let then = args.revision.map(|revision| format!("revision={revision}"));
+    let then = then.unwrap_or_default();
+    if let Some(form) = args.output {
+        let ask = Ask::new(Method::GET, format!("{}?{then}", key_path(&args.key)));
+        return form.print(&endpoints.send_for_text(&ask).await?);
+    }
+    let ask = Ask::new(
+        Method::GET,
+        format!("{}?raw=true&{then}", key_path(&args.key)),
+    );
+    print_bytes(&endpoints.send(&ask).await?)?;
+    match std::io::stdout().is_terminal() {
+        true => print_bytes(b"\n"),
+        false => Ok(()),
+    }
+}
+
+/// Options of `caucus kv del`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  caucus kv del /config/limit --if-match 17")]
+pub struct DelArgs {
+    /// The key.
+    key: String,
+
+    /// Only if the key is at this revision.
+    #[arg(long, value_name = "REVISION")]
+    if_match: Option<u64>,
+
+    #[command(flatten)]
+    target: AskArgs,
+}
+
+/// Deletes a key.
+pub(super) async fn del(args: DelArgs) -> Result<(), Fatal> {
+    let mut ask = Ask::new(Method::DELETE, key_path(&args.key));
+    if let Some(revision) = args.if_match {
+        ask = ask.header(IF_MATCH, &format!("\"{revision}\""))?;
+    }
+    args.target.print(&ask).await
+}
+
+/// Options of `caucus kv history`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  caucus kv history /config/limit --limit 5")]
+pub struct HistoryArgs {
+    /// The key.
+    key: String,
+
+    /// Changes at most.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    limit: u16,
+
+    /// Only changes before this revision.
+    #[arg(long, value_name = "REVISION")]
+    below: Option<u64>,
+
+    #[command(flatten)]
+    target: AskArgs,
+}
+
+/// Prints what happened to a key.
+pub(super) async fn history(args: HistoryArgs) -> Result<(), Fatal> {
+    let mut path = format!("{}/history?limit={}", key_path(&args.key), args.limit);
+    if let Some(below) = args.below {
+        path.push_str(&format!("&below={below}"));
+    }
+    let ask = Ask::new(Method::GET, path);
+    args.target.print(&ask).await
+}
+
+/// Options of `caucus kv increment`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  caucus kv increment /visits --by 2")]
+pub struct IncrementArgs {
+    /// The key; one that isn't there counts from 0.
+    key: String,
+
+    /// What is added.
+    #[arg(long, default_value_t = 1, allow_negative_numbers = true)]
+    by: i64,
+
+    #[command(flatten)]
+    target: AskArgs,
+}
+
+/// Adds to an integer.
+pub(super) async fn increment(args: IncrementArgs) -> Result<(), Fatal> {
+    let path = format!("{}/increment", key_path(&args.key));
+    let body = serde_json::json!({ "by": args.by }).to_string();
+    let ask = Ask::new(Method::POST, path).body(body);
+    args.target.print(&ask).await
+}
+
+/// Options of `caucus kv append`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  caucus kv append /log/today 'it works'")]
+pub struct AppendArgs {
+    /// The key; one that isn't there begins empty.
+    key: String,
+
+    /// What is appended; `-` reads it from standard input.
+    tail: String,
+
+    #[command(flatten)]
+    target: AskArgs,
+}
+
+/// Appends to a value.
+pub(super) async fn append_to(args: AppendArgs) -> Result<(), Fatal> {
+    let tail = bytes_of(&args.tail)?;
+    let path = format!("{}/append", key_path(&args.key));
+    let ask = Ask::new(Method::POST, path).body(tail);
+    args.target.print(&ask).await
+}
+
+/// Options of `caucus kv list`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  caucus kv list /config/
+  caucus kv list /config/ --delimiter / --keys-only       what lies directly below it")]
+pub struct ListArgs {
+    /// Keys that begin so.
+    #[arg(default_value = "")]
+    prefix: String,
+
+    /// Keys at most; none: all of them.
+    #[arg(long)]
+    limit: Option<u64>,
+
+    /// Without values.
+    #[arg(long)]
+    keys_only: bool,
+
+    /// As they were then, in all groups.
+    #[arg(long, conflicts_with = "global")]
+    revision: Option<u64>,
+
+    /// As they are now, in all groups at one revision.
+    #[arg(long)]
+    global: bool,
+
+    /// Keys that go on behind this after the prefix are shown as one prefix.
+    #[arg(long)]
+    delimiter: Option<String>,
+
+    #[command(flatten)]
+    target: AskArgs,
+}
+
+/// Lists page after page, as one answer.
+pub(super) async fn list(args: ListArgs) -> Result<(), Fatal> {
+    let endpoints = args.target.cluster.connect()?;
+    let mut base = format!("/v1/kv?prefix={}", encoded(&args.prefix));
+    if args.keys_only {
+        base.push_str("&keys_only=true");
+    }
+    if let Some(delimiter) = &args.delimiter {
+        base.push_str(&format!("&delimiter={}", encoded(delimiter)));
+    }
+    if let Some(revision) = args.revision {
+        base.push_str(&format!("&revision={revision}"));
+    }
+    if args.global {
+        base.push_str("&consistency=global");
+    }
+    let mut whole = Whole::default();
+    let mut pages = super::export::Pages::new(base, args.limit);
+    while let Some(page) = pages.next(&endpoints).await? {
+        whole.add(serde_json::from_slice(&page).map_err(Fatal::failed)?);
+    }
+    args.target.output.print(&whole.end())
+}
+
+/// Pages as one answer: what they say of themselves once, their lists one behind the other.
+#[derive(Default)]
+struct Whole(Vec<(String, Part)>);
+
+enum Part {
+    List(Vec<Box<RawValue>>),
+    Plain(Box<RawValue>),
+}
+
+impl Whole {
+    fn add(&mut self, page: &RawValue) {
+        let Shape::Object(fields) = Shape::of(page) else {
+            return;
+        };
+        for (name, value) in fields.into_iter().filter(|(name, _)| name != "cursor") {
+            let there = self.0.iter_mut().find(|(other, _)| *other == name);
+            let mut part = match Shape::of(value) {
+                Shape::Array(items) => {
+                    Part::List(items.into_iter().map(RawValue::to_owned).collect())
+                }
+                Shape::Object(_) | Shape::Text(_) | Shape::Plain(_) => {
+                    Part::Plain(value.to_owned())
+                }
+            };
+            match (there, &mut part) {
+                (Some((_, Part::List(there))), Part::List(more)) => there.append(more),
+                (Some(_), _) => {}
+                (None, _) => self.0.push((name, part)),
+            }
+        }
+    }
+
+    fn end(self) -> Option<Box<RawValue>> {
+        let object = self
+            .0
+            .iter()
+            .fold(Object::default(), |object, (name, part)| match part {
+                Part::List(items) => object.with(name, items),
+                Part::Plain(value) => object.with(name, value),
+            });
+        (!self.0.is_empty()).then(|| object.end())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::json::value_of;
+
+    #[test]
+    fn pages_add_up() {
+        let mut whole = Whole::default();
+        for page in [
+            r#"{"items":[{"v":1.10}],"prefixes":["a"],"revision":5,"cursor":"x"}"#,
+            r#"{"items":[2,12e5],"prefixes":[],"revision":5}"#,
+        ] {
+            whole.add(&value_of(page));
+        }
+        assert_eq!(
+            whole.end().unwrap().get(),
+            r#"{"items":[{"v":1.10},2,12e5],"prefixes":["a"],"revision":5}"#
+        );
+    }
+}

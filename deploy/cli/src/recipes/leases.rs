@@ -1,0 +1,143 @@
+//! `caucus lease`.
+
+use std::time::Duration;
+
+use caucus_sdk::encoded;
+use hyper::Method;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use tokio::time::{Instant, sleep};
+
+use super::request::{Query, Request, Target};
+use crate::fatal::Fatal;
+use crate::json::Object;
+use crate::output::{Form, print_bytes};
+
+/// The pause after a keepalive has failed at all endpoints.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// What to do with leases.
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Grant one.
+    #[command(after_help = "Example:\n  caucus lease grant 60")]
+    Grant {
+        /// How long it lives without a sign of life, in seconds.
+        ttl: u64,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Show that one lives: once, or until this process is told to end.
+    #[command(after_help = "Example:\n  caucus lease keep-alive 7 --once")]
+    KeepAlive {
+        /// Which.
+        lease: String,
+        /// Once.
+        #[arg(long)]
+        once: bool,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Show how much time it has, and its keys.
+    Show {
+        /// Which.
+        lease: String,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Show all of them.
+    List {
+        /// At most so many.
+        #[arg(long, value_name = "N")]
+        limit: Option<u64>,
+        /// Those after this one.
+        #[arg(long, value_name = "LEASE")]
+        after: Option<String>,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: Target,
+    },
+    /// End one with all its keys.
+    Revoke {
+        /// Which.
+        lease: String,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: Target,
+    },
+}
+
+pub(super) async fn run(command: Command) -> Result<(), Fatal> {
+    match command {
+        Command::Grant { ttl, target } => {
+            let request = Request::new(Method::POST, "/v1/leases".to_owned());
+            let body = Object::default().with("ttl", &ttl).end();
+            target.change(request.with(body)).await
+        }
+        Command::KeepAlive {
+            lease,
+            once,
+            target,
+        } => keep_alive(&lease, once, &target).await,
+        Command::Show { lease, target } => {
+            let path = format!("{}?keys", at(&lease));
+            target.ask(Request::get(path)).await
+        }
+        Command::List {
+            limit,
+            after,
+            target,
+        } => {
+            let path = Query::of("/v1/leases".to_owned());
+            let path = path.with("limit", limit).with("after", after);
+            target.ask(Request::get(path.0)).await
+        }
+        Command::Revoke { lease, target } => {
+            target.ask(Request::new(Method::DELETE, at(&lease))).await
+        }
+    }
+}
+
+fn at(lease: &str) -> String {
+    format!("/v1/leases/{}", encoded(lease))
+}
+
+/// Of an answer, when the next sign of life is due.
+#[derive(Deserialize)]
+struct Kept {
+    #[serde(default)]
+    ttl: u64,
+}
+
+async fn keep_alive(lease: &str, once: bool, target: &Target) -> Result<(), Fatal> {
+    let endpoints = target.cluster.connect()?;
+    // The TTL is unknown until the first response.
+    let mut ttl = Duration::from_secs(1);
+    let mut expiry = Instant::now();
+    loop {
+        let sent = Instant::now();
+        let kept = match endpoints.keep_alive(lease, ttl).await {
+            Ok(kept) => kept,
+            Err(error) if error.is_retryable() && Instant::now() < expiry => {
+                sleep(RETRY_PAUSE).await;
+                continue;
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let kept: Box<RawValue> = serde_json::from_slice(&kept).map_err(Fatal::failed)?;
+        match (once, target.output) {
+            (false, Form::Yaml) => print_bytes(Form::Yaml.message(&kept).as_bytes())?,
+            (_, form) => form.print(&kept)?,
+        }
+        if once {
+            return Ok(());
+        }
+        let kept: Kept = serde_json::from_str(kept.get()).map_err(Fatal::failed)?;
+        ttl = Duration::from_secs(kept.ttl.max(1));
+        expiry = sent + ttl;
+        sleep(ttl / 3).await;
+    }
+}

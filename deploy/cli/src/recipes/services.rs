@@ -1,0 +1,190 @@
+//! `caucus service`.
+
+use caucus_sdk::encoded;
+use hyper::Method;
+use serde_json::value::RawValue;
+
+use super::request::{Query, Request, Target};
+use crate::fatal::Fatal;
+use crate::json::{Object, value_of};
+
+/// What to do with services.
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Show the services, or the instances of one.
+    #[command(after_help = "Example:\n  caucus service list web --healthy")]
+    List {
+        /// The service.
+        service: Option<String>,
+        /// Only instances that aren't critical.
+        #[arg(long)]
+        healthy: bool,
+        /// Only instances with this tag.
+        #[arg(long)]
+        tag: Option<String>,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Register an instance.
+    Register(Box<Register>),
+    /// Show that an instance lives, and how it is.
+    #[command(after_help = "\
+Example:
+  caucus service heartbeat web two --status warning --note 'disk 90 % full'")]
+    Heartbeat {
+        /// The service.
+        service: String,
+        /// The instance.
+        id: String,
+        /// How it is.
+        #[arg(long, default_value = "passing", value_parser = ["passing", "warning", "critical"])]
+        status: String,
+        /// Why.
+        #[arg(long, default_value = "")]
+        note: String,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Remove an instance.
+    Deregister {
+        /// The service.
+        service: String,
+        /// The instance.
+        id: String,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Show all instances as they are and at each change.
+    #[command(after_help = "Example:\n  caucus service watch web")]
+    Watch {
+        /// The service.
+        service: String,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: Target,
+    },
+}
+
+/// Options of `caucus service register`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  caucus service register web one --address 10.0.0.7 --port 80 --http /health --interval 5
+  caucus service register web two --address 10.0.0.8 --port 80 --ttl 30    then: caucus service heartbeat web two
+  caucus service register db one --address 10.0.0.9 --port 5432 --tcp 5432 --metadata '{\"version\": 17.10}'")]
+pub struct Register {
+    /// The service.
+    service: String,
+    /// The instance.
+    id: String,
+    /// Where it is: a host name or an IP address, without a port.
+    #[arg(long)]
+    address: String,
+    /// Its port.
+    #[arg(long)]
+    port: u16,
+    /// What it can be chosen by.
+    #[arg(long = "tag", value_name = "TAG")]
+    tags: Vec<String>,
+    /// What else others shall know: JSON, kept as it is written.
+    #[arg(long, value_name = "JSON")]
+    metadata: Option<String>,
+    /// After so many seconds without a heartbeat it is critical.
+    #[arg(long, value_name = "SECONDS", conflicts_with_all = ["http", "tcp"])]
+    ttl: Option<u64>,
+    /// After so many seconds of being critical it is removed.
+    #[arg(long, value_name = "SECONDS")]
+    critical_after: Option<u64>,
+    /// Let the nodes ask its port for this path, and take an answer of 200 to 299 for health.
+    #[arg(long, value_name = "PATH", conflicts_with = "tcp")]
+    http: Option<String>,
+    /// Let the nodes connect to this port.
+    #[arg(long, value_name = "PORT")]
+    tcp: Option<u16>,
+    /// Seconds between two checks.
+    #[arg(long, default_value_t = 10, value_name = "SECONDS")]
+    interval: u64,
+    #[command(flatten)]
+    target: Target,
+}
+
+impl Register {
+    fn body(&self) -> Box<RawValue> {
+        let every = |check: Object| check.with("interval", &self.interval).end();
+        let http = self.http.as_ref();
+        let http = http.map(|path| every(Object::default().with("http", path)));
+        let tcp = self.tcp;
+        let tcp = tcp.map(|port| every(Object::default().with("tcp", &port)));
+        let metadata = self.metadata.as_deref().map(value_of);
+        Object::default()
+            .with("address", &self.address)
+            .with("port", &self.port)
+            .with("tags", &self.tags)
+            .with_some("metadata", metadata.as_ref())
+            .with_some("ttl", self.ttl.as_ref())
+            .with_some("critical_after", self.critical_after.as_ref())
+            .with_some("check", http.or(tcp).as_ref())
+            .end()
+    }
+}
+
+fn at(service: &str) -> String {
+    format!("/v1/services/{}", encoded(service))
+}
+
+fn of(service: &str, id: &str) -> String {
+    format!("{}/{}", at(service), encoded(id))
+}
+
+pub(super) async fn run(command: Command) -> Result<(), Fatal> {
+    match command {
+        Command::List {
+            service,
+            healthy,
+            tag,
+            target,
+        } => {
+            let path = match service {
+                Some(service) => Query::of(at(&service))
+                    .flag("healthy", healthy)
+                    .with("tag", tag),
+                None => Query::of("/v1/services".to_owned()),
+            };
+            target.ask(Request::get(path.0)).await
+        }
+        Command::Register(args) => {
+            let request = Request::new(Method::PUT, of(&args.service, &args.id));
+            args.target.ask(request.with(args.body())).await
+        }
+        Command::Heartbeat {
+            service,
+            id,
+            status,
+            note,
+            target,
+        } => {
+            let path = format!("{}/heartbeat", of(&service, &id));
+            let body = Object::default().with("status", &status);
+            let request = Request::new(Method::POST, path);
+            target
+                .ask(request.with(body.with("note", &note).end()))
+                .await
+        }
+        Command::Deregister {
+            service,
+            id,
+            target,
+        } => {
+            let request = Request::new(Method::DELETE, of(&service, &id));
+            target.ask(request).await
+        }
+        Command::Watch { service, target } => {
+            target
+                .follow(&format!("{}/watch", at(&service)), None)
+                .await
+        }
+    }
+}

@@ -1,0 +1,298 @@
+//! `caucus topic`.
+
+use std::path::PathBuf;
+
+use caucus_sdk::encoded;
+use hyper::Method;
+use serde_json::value::RawValue;
+
+use super::request::{Query, Request, Target};
+use crate::fatal::Fatal;
+use crate::json::{Object, value_of};
+use crate::text;
+
+/// Messages of one publication.
+const MESSAGES_MAX: usize = 1000;
+
+/// What to do with topics.
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Show the topics, or how one stands.
+    List {
+        /// The topic.
+        topic: Option<String>,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Publish messages.
+    #[command(after_help = "\
+Examples:
+  caucus topic publish orders '{\"id\": 7, \"total\": 12.50}' --key customer-3
+  journalctl -o json -n 100 | caucus topic publish log --lines -")]
+    Publish {
+        /// The topic.
+        topic: String,
+        /// The messages: JSON if it is some, else text.
+        #[arg(required_unless_present = "lines")]
+        messages: Vec<String>,
+        /// A message for each line of a file, or `-` for standard input; empty lines are skipped.
+        #[arg(long, conflicts_with = "messages")]
+        lines: Option<PathBuf>,
+        /// What they are about.
+        #[arg(long, default_value = "")]
+        key: String,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Show messages as they come.
+    #[command(after_help = "\
+Examples:
+  caucus topic subscribe orders --from first
+  caucus topic subscribe orders --consumer billing --key customer-3")]
+    Subscribe {
+        /// The topic.
+        topic: String,
+        /// `first`, `last` or an offset.
+        #[arg(long, default_value = "last")]
+        from: String,
+        /// Those after what this durable consumer has acknowledged.
+        #[arg(long, conflicts_with = "from")]
+        consumer: Option<String>,
+        /// Only messages with this key.
+        #[arg(long)]
+        key: Option<String>,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Say what is kept.
+    #[command(after_help = "Example:\n  caucus topic keep log --messages 100000 --age 86400")]
+    Keep {
+        /// The topic.
+        topic: String,
+        /// So many messages.
+        #[arg(long, value_name = "N")]
+        messages: Option<u64>,
+        /// So many bytes.
+        #[arg(long, value_name = "N")]
+        bytes: Option<u64>,
+        /// So many seconds.
+        #[arg(long, value_name = "SECONDS")]
+        age: Option<u64>,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Remove a topic with its consumers.
+    Delete {
+        /// The topic.
+        topic: String,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Show the durable consumers of a topic, or make one.
+    #[command(after_help = "Example:\n  caucus topic consumer orders billing --shared")]
+    Consumer {
+        /// The topic.
+        topic: String,
+        /// The consumer to make.
+        name: Option<String>,
+        /// Where it begins: `first`, `last` or an offset.
+        #[arg(long, default_value = "first")]
+        from: String,
+        /// Its messages are shared by those who fetch.
+        #[arg(long)]
+        shared: bool,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Take messages as a member of a shared consumer.
+    #[command(after_help = "\
+Example:
+  caucus topic consumer orders billing --shared
+  caucus topic fetch orders billing --member worker-1 --count 10
+  caucus topic ack orders billing 0 --to 9")]
+    Fetch {
+        /// The topic.
+        topic: String,
+        /// The consumer.
+        name: String,
+        /// The member.
+        #[arg(long)]
+        member: String,
+        /// At most so many.
+        #[arg(long, default_value_t = 1, value_name = "N")]
+        count: u64,
+        /// Seconds until others get what isn't acknowledged.
+        #[arg(long, default_value_t = 30.0, value_name = "SECONDS")]
+        visible: f64,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Acknowledge messages.
+    Ack {
+        /// The topic.
+        topic: String,
+        /// The consumer.
+        name: String,
+        /// The offset.
+        offset: u64,
+        /// Of a shared consumer: all from there to this offset.
+        #[arg(long, value_name = "OFFSET")]
+        to: Option<u64>,
+        /// The cluster and the output format.
+        #[command(flatten)]
+        target: Target,
+    },
+}
+
+fn at(topic: &str) -> String {
+    format!("/v1/topics/{}", encoded(topic))
+}
+
+/// A durable consumer.
+fn of(topic: &str, name: &str) -> String {
+    format!("{}/consumers/{}", at(topic), encoded(name))
+}
+
+pub(super) async fn run(command: Command) -> Result<(), Fatal> {
+    match command {
+        Command::List { topic, target } => {
+            let path = topic.map_or_else(|| "/v1/topics".to_owned(), |topic| at(&topic));
+            target.ask(Request::get(path)).await
+        }
+        Command::Publish {
+            topic,
+            messages,
+            lines,
+            key,
+            target,
+        } => publish(&topic, messages, lines, &key, &target).await,
+        Command::Subscribe {
+            topic,
+            from,
+            consumer,
+            key,
+            target,
+        } => {
+            let path = match consumer {
+                Some(name) => Query::of(format!("{}/subscribe", of(&topic, &name))),
+                None => Query::of(format!("{}/subscribe", at(&topic))).with("from", Some(from)),
+            };
+            target
+                .follow(&path.with("key", key).0, Some("offset"))
+                .await
+        }
+        Command::Keep {
+            topic,
+            messages,
+            bytes,
+            age,
+            target,
+        } => {
+            let kept = Object::default()
+                .with("messages_max", &messages)
+                .with("bytes_max", &bytes)
+                .with("age_seconds_max", &age);
+            let body = Object::default().with("retention", &kept.end()).end();
+            target
+                .ask(Request::new(Method::PUT, at(&topic)).with(body))
+                .await
+        }
+        Command::Delete { topic, target } => {
+            target.ask(Request::new(Method::DELETE, at(&topic))).await
+        }
+        other => consume(other).await,
+    }
+}
+
+async fn publish(
+    topic: &str,
+    messages: Vec<String>,
+    lines: Option<PathBuf>,
+    key: &str,
+    target: &Target,
+) -> Result<(), Fatal> {
+    let messages = match lines {
+        None => messages,
+        Some(file) => {
+            let text = text::read(&file)?;
+            let lines = text.lines().filter(|line| !line.trim().is_empty());
+            lines.map(str::to_owned).collect()
+        }
+    };
+    for some in messages.chunks(MESSAGES_MAX) {
+        let message = |text: &String| {
+            let message = Object::default().with("key", key);
+            message.with("value", &value_of(text)).end()
+        };
+        let some: Vec<Box<RawValue>> = some.iter().map(message).collect();
+        let request = Request::new(Method::POST, format!("{}/messages", at(topic)));
+        let body = Object::default().with("messages", &some).end();
+        target.change(request.with(body)).await?;
+    }
+    Ok(())
+}
+
+async fn consume(command: Command) -> Result<(), Fatal> {
+    match command {
+        Command::Consumer {
+            topic,
+            name: None,
+            target,
+            ..
+        } => {
+            let path = format!("{}/consumers", at(&topic));
+            target.ask(Request::get(path)).await
+        }
+        Command::Consumer {
+            topic,
+            name: Some(name),
+            from,
+            shared,
+            target,
+        } => {
+            let body = Object::default().with("from", &value_of(&from));
+            let body = body.with("shared", &shared).end();
+            let request = Request::new(Method::PUT, of(&topic, &name));
+            target.ask(request.with(body)).await
+        }
+        Command::Fetch {
+            topic,
+            name,
+            member,
+            count,
+            visible,
+            target,
+        } => {
+            let body = Object::default().with("member", &member);
+            let body = body.with("count", &count).with("visible", &visible).end();
+            let request = Request::new(Method::POST, format!("{}/fetch", of(&topic, &name)));
+            target.ask(request.with(body)).await
+        }
+        Command::Ack {
+            topic,
+            name,
+            offset,
+            to,
+            target,
+        } => {
+            let body = match to {
+                Some(to) => Object::default().with("from", &offset).with("to", &to),
+                None => Object::default().with("offset", &offset),
+            };
+            let request = Request::new(Method::POST, format!("{}/ack", of(&topic, &name)));
+            target.ask(request.with(body.end())).await
+        }
+        Command::List { .. }
+        | Command::Publish { .. }
+        | Command::Subscribe { .. }
+        | Command::Keep { .. }
+        | Command::Delete { .. } => Ok(()),
+    }
+}

@@ -1,0 +1,137 @@
+//! A blocking entry point for each command.
+//!
+//! An `async fn` is compiled in the crate that polls it. These functions keep that code out of the binary's crate, which is
+//! rebuilt after every change.
+
+use std::future::Future;
+use std::pin::Pin;
+
+use crate::fatal::Fatal;
+use crate::{access, backup, cluster, compact, endpoints, kv, ready, recipes, txn, watch};
+
+/// Runs `caucus kv`.
+pub fn kv(command: kv::Command) -> Result<(), Fatal> {
+    on_one_core(kv::run(command))
+}
+
+/// Runs `caucus txn`.
+pub fn txn(args: txn::Args) -> Result<(), Fatal> {
+    on_one_core(txn::run(args))
+}
+
+/// Runs `caucus watch`.
+pub fn watch(args: watch::Args) -> Result<(), Fatal> {
+    on_one_core(watch::run(args))
+}
+
+/// Runs `caucus compact`.
+pub fn compact(args: compact::Args) -> Result<(), Fatal> {
+    on_one_core(compact::run(args))
+}
+
+/// Runs `caucus backup`.
+pub fn backup(command: backup::Command) -> Result<(), Fatal> {
+    on_one_core(backup::run(command))
+}
+
+/// Runs `caucus restore`.
+pub fn restore(args: backup::RestoreArgs) -> Result<(), Fatal> {
+    on_one_core(backup::restore(args))
+}
+
+/// Runs `caucus ready`.
+pub fn ready(cluster: endpoints::Cluster) -> Result<(), Fatal> {
+    on_one_core(ready::run(cluster))
+}
+
+/// Runs `caucus cluster`.
+pub fn cluster(args: cluster::Args) -> Result<(), Fatal> {
+    on_one_core(cluster::run(args))
+}
+
+/// Runs `caucus node`.
+pub fn node(command: cluster::Node) -> Result<(), Fatal> {
+    on_one_core(cluster::node(command))
+}
+
+/// Runs `caucus group`.
+pub fn group(command: cluster::Group) -> Result<(), Fatal> {
+    on_one_core(cluster::group(command))
+}
+
+/// Runs `caucus vnode`.
+pub fn vnode(command: cluster::Vnode) -> Result<(), Fatal> {
+    on_one_core(cluster::vnode(command))
+}
+
+/// Runs `caucus ring`.
+pub fn ring(command: cluster::Ring) -> Result<(), Fatal> {
+    on_one_core(cluster::ring(command))
+}
+
+/// Runs `caucus route`.
+pub fn route(command: cluster::route::Route) -> Result<(), Fatal> {
+    on_one_core(cluster::route::run(command))
+}
+
+/// Runs `caucus rebalance`.
+pub fn rebalance(args: cluster::rebalance::Rebalance) -> Result<(), Fatal> {
+    on_one_core(cluster::rebalance::rebalance(args))
+}
+
+/// Runs `caucus top`.
+pub fn top(args: cluster::rebalance::Top) -> Result<(), Fatal> {
+    on_one_core(cluster::rebalance::top(args))
+}
+
+/// Runs `caucus auth`.
+pub fn auth(command: access::Auth) -> Result<(), Fatal> {
+    on_one_core(access::auth(command))
+}
+
+/// Runs `caucus user`.
+pub fn user(command: access::User) -> Result<(), Fatal> {
+    on_one_core(access::user(command))
+}
+
+/// Runs `caucus role`.
+pub fn role(command: access::Role) -> Result<(), Fatal> {
+    on_one_core(access::role(command))
+}
+
+/// Runs `caucus quota`.
+pub fn quota(command: access::Quota) -> Result<(), Fatal> {
+    on_one_core(access::quota(command))
+}
+
+/// Runs a subcommand of `caucus config` that reads or publishes values.
+pub fn config(command: recipes::config::Command) -> Result<(), Fatal> {
+    on_one_core(recipes::config::run(command))
+}
+
+/// Runs the command of any other recipe.
+pub fn recipe(command: recipes::Command) -> Result<(), Fatal> {
+    exit_code(on_one_core(recipes::run(command))?)
+}
+
+/// The exit code of another command is this one's.
+fn exit_code(code: u8) -> Result<(), Fatal> {
+    let message = String::new();
+    match code {
+        0 => Ok(()),
+        code => Err(Fatal { code, message }),
+    }
+}
+
+/// Runs on the main thread alone. `dev` counts on it: the system ends its children when the
+/// *thread* that started them is gone.
+pub fn on_one_core<T>(future: impl Future<Output = T>) -> T {
+    // `block_on` would compile all that it polls in each of the places where it does.
+    let future: Pin<Box<dyn Future<Output = T> + '_>> = Box::pin(future);
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    runtime
+        .expect("the system gives an event queue")
+        .block_on(future)
+}

@@ -1,0 +1,276 @@
+//! Text from files and standard input, as editors, Windows and spreadsheets save it.
+//!
+//! A byte-order mark is skipped and UTF-16 is read. What is neither that nor UTF-8 is refused with the number of its
+//! line, never replaced. Everything that is read as text comes through here.
+
+use std::borrow::Cow;
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _};
+
+use crate::fatal::Fatal;
+
+/// A way to keep text in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Encoding {
+    Utf8,
+    /// As PowerShell's `>` writes it.
+    Utf16Little,
+    Utf16Big,
+}
+
+/// Bytes that are no text.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NotText(Encoding);
+
+impl std::fmt::Display for NotText {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self.0 {
+            Encoding::Utf8 => "not UTF-8; save the file in that encoding",
+            Encoding::Utf16Little | Encoding::Utf16Big => {
+                "not UTF-16, as the file begins; save it as UTF-8"
+            }
+        })
+    }
+}
+
+impl Encoding {
+    /// By the first bytes; also how many of them are the mark.
+    fn of(start: &[u8]) -> (Encoding, usize) {
+        match start {
+            [0xef, 0xbb, 0xbf, ..] => (Encoding::Utf8, 3),
+            [0xff, 0xfe, ..] => (Encoding::Utf16Little, 2),
+            [0xfe, 0xff, ..] => (Encoding::Utf16Big, 2),
+            // Without the mark: no text begins with a character and a zero.
+            [1..=255, 0, ..] => (Encoding::Utf16Little, 0),
+            [0, 1..=255, ..] => (Encoding::Utf16Big, 0),
+            _ => (Encoding::Utf8, 0),
+        }
+    }
+
+    fn decode(self, bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
+        let unit: fn([u8; 2]) -> u16 = match self {
+            Encoding::Utf8 => {
+                let text = std::str::from_utf8(bytes);
+                return text.map(Cow::Borrowed).map_err(|_| NotText(self));
+            }
+            Encoding::Utf16Little => u16::from_le_bytes,
+            Encoding::Utf16Big => u16::from_be_bytes,
+        };
+        let (pairs, rest) = bytes.as_chunks::<2>();
+        let text = char::decode_utf16(pairs.iter().map(|pair| unit(*pair)));
+        match text.collect::<Result<String, _>>() {
+            Ok(text) if rest.is_empty() => Ok(Cow::Owned(text)),
+            Ok(_) | Err(_) => Err(NotText(self)),
+        }
+    }
+}
+
+/// The text of a whole file; if it is none, also the line, from 1, where that shows.
+pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, (usize, NotText)> {
+    let (encoding, mark) = Encoding::of(bytes);
+    let bytes = &bytes[mark..];
+    encoding.decode(bytes).map_err(|wrong| {
+        let lines = bytes.split_inclusive(|byte| *byte == b'\n');
+        let line = match encoding {
+            Encoding::Utf8 => {
+                lines
+                    .take_while(|line| encoding.decode(line).is_ok())
+                    .count()
+                    + 1
+            }
+            // A line can't be told before it is decoded.
+            Encoding::Utf16Little | Encoding::Utf16Big => 1,
+        };
+        (line, wrong)
+    })
+}
+
+/// The text of a file, or of standard input for `-`.
+pub(crate) fn read(file: &Path) -> Result<String, Fatal> {
+    let bytes = read_bytes(file)?;
+    let text = decode(&bytes)
+        .map_err(|(line, wrong)| Fatal::setup(format!("{}: line {line}: {wrong}", name(file))));
+    Ok(text?.into_owned())
+}
+
+/// A file, or standard input for `-`, as it is.
+pub(crate) fn read_bytes(file: &Path) -> Result<Vec<u8>, Fatal> {
+    let read = match is_stdin(file) {
+        true => {
+            let mut bytes = Vec::new();
+            io::stdin().lock().read_to_end(&mut bytes).map(|_| bytes)
+        }
+        false => std::fs::read(file),
+    };
+    read.map_err(|error| Fatal::setup(format!("{}: {error}", name(file))))
+}
+
+/// Whether a file's name stands for standard input.
+pub(crate) fn is_stdin(file: &Path) -> bool {
+    file.as_os_str() == "-"
+}
+
+/// A file as messages call it.
+pub(crate) fn name(file: &Path) -> String {
+    match is_stdin(file) {
+        true => "standard input".to_owned(),
+        false => file.display().to_string(),
+    }
+}
+
+/// Whether values of a media type are kept as UTF-8: JSON, and `text/…` that names no other character set.
+pub(crate) fn is_kept_as_text(content_type: &str) -> bool {
+    let lower = content_type.to_ascii_lowercase();
+    let (essence, parameters) = lower.split_once(';').unwrap_or((&lower, ""));
+    let essence = essence.trim();
+    let is_text =
+        essence.starts_with("text/") || essence == "application/json" || essence.ends_with("+json");
+    is_text && (!parameters.contains("charset") || parameters.contains("utf-8"))
+}
+
+/// Lines of a file that may be larger than memory.
+#[derive(Debug)]
+pub(crate) struct LineReader<R> {
+    source: R,
+    encoding: Option<Encoding>,
+    line: Vec<u8>,
+}
+
+/// One line, with its end.
+#[derive(Debug)]
+pub(crate) struct Line<'a> {
+    /// Its length in the file.
+    pub(crate) length: usize,
+    /// Its text, if it is some.
+    pub(crate) text: Result<Cow<'a, str>, NotText>,
+}
+
+impl<R: AsyncBufRead + Unpin> LineReader<R> {
+    pub(crate) fn new(source: R) -> LineReader<R> {
+        LineReader {
+            source,
+            encoding: None,
+            line: Vec::new(),
+        }
+    }
+
+    /// The next line; none at the end.
+    pub(crate) async fn next(&mut self) -> io::Result<Option<Line<'_>>> {
+        self.line.clear();
+        let (mut encoding, mut mark) = (self.encoding, 0);
+        loop {
+            let read = self.source.read_until(b'\n', &mut self.line).await?;
+            let encoding = *encoding.get_or_insert_with(|| {
+                let (encoding, length) = Encoding::of(&self.line);
+                mark = length;
+                encoding
+            });
+            if read == 0 || self.is_whole(encoding).await? {
+                break;
+            }
+        }
+        self.encoding = encoding;
+        let encoding = encoding.unwrap_or(Encoding::Utf8);
+        Ok((!self.line.is_empty()).then(|| Line {
+            length: self.line.len(),
+            text: encoding.decode(&self.line[mark..]),
+        }))
+    }
+
+    /// Whether the byte that was read last ends the line; in UTF-16 it may be half of another character.
+    async fn is_whole(&mut self, encoding: Encoding) -> io::Result<bool> {
+        let is_even = self.line.len().is_multiple_of(2);
+        match encoding {
+            Encoding::Utf8 => Ok(true),
+            Encoding::Utf16Big => Ok(is_even && self.line.ends_with(&[0, b'\n'])),
+            Encoding::Utf16Little if is_even => Ok(false),
+            Encoding::Utf16Little => {
+                let mut next = (&mut self.source).take(1);
+                let read = next.read_to_end(&mut self.line).await?;
+                Ok(read == 0 || self.line.ends_with(&[0]))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        text.encode_utf16().flat_map(bytes).collect()
+    }
+
+    /// The same text as people's programs save it.
+    fn saved(text: &str) -> Vec<Vec<u8>> {
+        let marked = format!("\u{feff}{text}");
+        vec![
+            text.as_bytes().to_vec(),
+            marked.as_bytes().to_vec(),
+            utf16(&marked, u16::to_le_bytes),
+            utf16(&marked, u16::to_be_bytes),
+            utf16(text, u16::to_le_bytes),
+            utf16(text, u16::to_be_bytes),
+        ]
+    }
+
+    // With characters that have the byte of a line break in them.
+    const TEXT: &str = "{\"a\": \"Zürich 🙂\"}\r\n\nĊ਀ \u{a0a}\n end";
+
+    #[test]
+    fn files_are_read_as_they_are_saved() {
+        for bytes in saved(TEXT) {
+            assert_eq!(decode(&bytes).as_deref(), Ok(TEXT), "{bytes:x?}");
+        }
+        assert_eq!(decode(b""), Ok("".into()));
+    }
+
+    #[tokio::test]
+    async fn lines_are_the_same_in_all_encodings() {
+        for bytes in saved(TEXT) {
+            let mut lines = LineReader::new(&bytes[..]);
+            let (mut read, mut length) = (Vec::new(), 0);
+            while let Some(line) = lines.next().await.unwrap() {
+                length += line.length;
+                read.push(line.text.unwrap().into_owned());
+            }
+            let expected: Vec<&str> = TEXT.split_inclusive('\n').collect();
+            assert_eq!((read.len(), length), (4, bytes.len()));
+            assert_eq!(read, expected, "{bytes:x?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn bytes_that_are_no_text_are_refused_with_their_line() {
+        let latin = b"one\ntwo\nZ\xfcrich\n";
+        let (line, wrong) = decode(latin).unwrap_err();
+        assert_eq!(line, 3);
+        assert!(wrong.to_string().starts_with("not UTF-8"), "{wrong}");
+        let mut lines = LineReader::new(&latin[..]);
+        for is_text in [true, true, false] {
+            let line = lines.next().await.unwrap().unwrap();
+            assert_eq!(line.text.is_ok(), is_text);
+        }
+        assert!(lines.next().await.unwrap().is_none());
+        for half in [&b"\xff\xfea\0b"[..], b"\xff\xfe\0\xd8"] {
+            assert!(decode(half).is_err());
+        }
+    }
+
+    #[test]
+    fn media_types_of_text() {
+        for (content_type, is_text) in [
+            ("text/plain", true),
+            ("Text/CSV; charset=UTF-8", true),
+            ("application/json", true),
+            ("application/geo+json", true),
+            ("text/html; charset=iso-8859-1", false),
+            ("image/png", false),
+            ("application/octet-stream", false),
+        ] {
+            assert_eq!(is_kept_as_text(content_type), is_text, "{content_type}");
+        }
+    }
+}

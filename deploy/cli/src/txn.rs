@@ -1,0 +1,246 @@
+//! `caucus txn`: a transaction from a file, or from short forms on the command line.
+
+use std::path::PathBuf;
+
+use hyper::Method;
+use hyper::header::CONTENT_TYPE;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use crate::ask::AskArgs;
+use crate::endpoints::Ask;
+use crate::fatal::Fatal;
+use crate::json::{Object, value_of};
+use crate::text;
+
+/// Options of `caucus txn`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+COMPARE is FIELD(KEY) = VALUE with one of = != < >; FIELD is version, create_revision, revision, number, count or
+value. OPERATION is put KEY VALUE, get KEY, delete KEY, increment KEY N or append KEY TEXT. A KEY that ends in * stands
+for all keys that begin so. A VALUE is JSON if it is some, else text, and is kept as it is written.
+
+Examples:
+  caucus txn --if 'version(/leader) = 0' --then 'put /leader me' --else 'get /leader'
+  caucus txn --if 'value(/price) = 1.10' --then 'put /price 1.20' --check
+  caucus txn transaction.json                      the body of POST /v1/txn")]
+pub struct Args {
+    /// The transaction as JSON; `-` is standard input.
+    #[arg(conflicts_with_all = ["compares", "then", "otherwise"])]
+    file: Option<PathBuf>,
+
+    /// What must hold; all of them must.
+    #[arg(long = "if", value_name = "COMPARE")]
+    compares: Vec<String>,
+
+    /// What is done if all hold.
+    #[arg(long, value_name = "OPERATION")]
+    then: Vec<String>,
+
+    /// What is done otherwise.
+    #[arg(long = "else", value_name = "OPERATION")]
+    otherwise: Vec<String>,
+
+    /// End with 1 if it was executed, and what must hold didn't.
+    #[arg(long)]
+    check: bool,
+
+    /// However often it is sent with this name, it is executed once.
+    #[arg(long, value_name = "NAME")]
+    idempotency_key: Option<String>,
+
+    #[command(flatten)]
+    target: AskArgs,
+}
+
+/// Of an answer, what decides on the exit code.
+#[derive(Deserialize)]
+struct Done {
+    succeeded: bool,
+}
+
+/// Sends it, and prints what it did.
+pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
+    let body = match &args.file {
+        Some(file) => text::read(file)?,
+        None => of_short_forms(&args)
+            .map_err(Fatal::setup)?
+            .get()
+            .to_owned(),
+    };
+    let mut ask = Ask::new(Method::POST, "/v1/txn".to_owned());
+    ask = ask.header(CONTENT_TYPE, "application/json")?;
+    if let Some(name) = &args.idempotency_key {
+        let header = hyper::header::HeaderName::from_static("idempotency-key");
+        ask = ask.header(header, name)?;
+    }
+    let endpoints = args.target.cluster.connect()?;
+    let answer = endpoints.send_for_text(&ask.body(body)).await?;
+    args.target.output.print(&answer)?;
+    let done: Option<Done> = serde_json::from_str(answer.get()).ok();
+    match args.check && done.is_some_and(|done| !done.succeeded) {
+        true => Err(Fatal::failed("what had to hold does not")),
+        false => Ok(()),
+    }
+}
+
+type Written = Box<RawValue>;
+
+fn of_short_forms(args: &Args) -> Result<Written, String> {
+    let compares = args.compares.iter().map(|text| compare(text));
+    let operations = |texts: &[String]| -> Result<Vec<Written>, String> {
+        texts.iter().map(|text| operation(text)).collect()
+    };
+    let (then, otherwise) = (operations(&args.then)?, operations(&args.otherwise)?);
+    if then.is_empty() && otherwise.is_empty() {
+        return Err("give a FILE, or --then or --else".to_owned());
+    }
+    let body = Object::default().with("if", &compares.collect::<Result<Vec<_>, _>>()?);
+    Ok(body.with("then", &then).with("else", &otherwise).end())
+}
+
+/// `FIELD(KEY) IS VALUE`.
+fn compare(text: &str) -> Result<Written, String> {
+    const FIELDS: [&str; 6] = [
+        "version",
+        "create_revision",
+        "revision",
+        "number",
+        "count",
+        "value",
+    ];
+    let wrong = || format!("--if wants FIELD(KEY) = VALUE with one of = != < >, not `{text}`");
+    let (field, rest) = text.split_once('(').ok_or_else(wrong)?;
+    let (key, rest) = key_and_rest(rest).ok_or_else(wrong)?;
+    let is = ["!=", "=", "<", ">"]
+        .into_iter()
+        .find(|is| rest.starts_with(is));
+    let is = is.ok_or_else(wrong)?;
+    let field = field.trim();
+    if !FIELDS.contains(&field) {
+        return Err(format!(
+            "--if compares {}, not `{field}`",
+            FIELDS.join(", ")
+        ));
+    }
+    let text = &rest[is.len()..];
+    let text = text.strip_prefix(' ').unwrap_or(text);
+    let compare = span(key).with("is", is);
+    if field == "value" {
+        return Ok(compare.with(field, &value_of(text)).end());
+    }
+    let number: i64 = text
+        .trim()
+        .parse()
+        .map_err(|_| format!("--if: {field} is a whole number, not `{text}`"))?;
+    Ok(compare.with(field, &number).end())
+}
+
+/// The key and what follows its bracket. Keys may have brackets, and so may values: it is the first one that a comparison
+/// follows.
+fn key_and_rest(text: &str) -> Option<(&str, &str)> {
+    let ends = text.match_indices(')').map(|(end, _)| end);
+    let mut parts = ends.map(|end| (&text[..end], text[end + 1..].trim_start()));
+    parts.find(|(_, rest)| rest.starts_with(['!', '=', '<', '>']))
+}
+
+/// `VERB KEY [REST]`; behind the one space after the key everything belongs to the value.
+fn operation(text: &str) -> Result<Written, String> {
+    let mut words = text.trim_start().splitn(3, ' ');
+    let (verb, key) = (words.next().unwrap_or_default(), words.next());
+    let key = key.ok_or_else(|| format!("`{text}` names no key"))?;
+    let rest = words.next();
+    let body = match (verb, rest) {
+        ("get" | "delete", rest) if rest.is_none_or(|rest| rest.trim().is_empty()) => span(key),
+        ("put", Some(text)) => of_key(key).with("value", &value_of(text)),
+        ("append", Some(text)) => of_key(key).with("text", text),
+        ("increment", Some(by)) => {
+            let number = by.trim().parse::<i64>();
+            let number = number.map_err(|_| format!("`{by}` is not a whole number"))?;
+            of_key(key).with("by", &number)
+        }
+        _ => {
+            return Err(format!(
+                "`{text}` is none of put KEY VALUE, get KEY, delete KEY, increment KEY N, append KEY TEXT"
+            ));
+        }
+    };
+    Ok(Object::default().with(verb, &body.end()).end())
+}
+
+fn of_key(key: &str) -> Object {
+    Object::default().with("key", key)
+}
+
+fn span(key: &str) -> Object {
+    match key.strip_suffix('*') {
+        Some(prefix) => Object::default().with("prefix", prefix),
+        None => of_key(key),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_forms() {
+        for (typed, read) in [
+            ("version(/a) = 0", r#"{"key":"/a","is":"=","version":0}"#),
+            ("count(/b/*)<3", r#"{"prefix":"/b/","is":"<","count":3}"#),
+            (
+                "value(/c(1)) != some text",
+                r#"{"key":"/c(1)","is":"!=","value":"some text"}"#,
+            ),
+            (
+                "value(/c) = f(x) = 1",
+                r#"{"key":"/c","is":"=","value":"f(x) = 1"}"#,
+            ),
+            (
+                r#"value(a) = {"v":1.10,"b":12e5}"#,
+                r#"{"key":"a","is":"=","value":{"v":1.10,"b":12e5}}"#,
+            ),
+        ] {
+            assert_eq!(compare(typed).unwrap().get(), read);
+        }
+        for (typed, read) in [
+            (
+                r#"put /a {"z": 1.10, "a": 12e5}"#,
+                r#"{"put":{"key":"/a","value":{"z": 1.10, "a": 12e5}}}"#,
+            ),
+            (
+                "put /a two  words ",
+                r#"{"put":{"key":"/a","value":"two  words "}}"#,
+            ),
+            (
+                "append /a  and\n",
+                r#"{"append":{"key":"/a","text":" and\n"}}"#,
+            ),
+            ("delete /b/*", r#"{"delete":{"prefix":"/b/"}}"#),
+            ("increment /n -2", r#"{"increment":{"key":"/n","by":-2}}"#),
+        ] {
+            assert_eq!(operation(typed).unwrap().get(), read);
+        }
+    }
+
+    #[test]
+    fn unreadable_short_forms_are_explained() {
+        for wrong in [
+            "version /a = 0",
+            "size(/a) = 0",
+            "version(/a) ~ 0",
+            "version(/a) = x",
+        ] {
+            assert!(compare(wrong).unwrap_err().starts_with("--if"), "{wrong}");
+        }
+        for wrong in [
+            "put /a",
+            "get",
+            "move /a /b",
+            "get /a b",
+            "increment /a one",
+        ] {
+            assert!(operation(wrong).unwrap_err().contains('`'), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,413 @@
+//! `caucus import etcd`: page after page at one revision of the source, put through etcd's API of the
+//! cluster, so that keys and values stay the bytes that they are.
+//!
+//! ```text
+//!   source ── Range at R, from where the state says ──▶ page ── Puts, N at a time ──▶ cluster
+//!                              ▲                                    │ all done
+//!                              └───────── state, in its file ◀──────┘
+//! ```
+//!
+//! A put that is sent again sets the same value, so a copy that was cut off is taken up at the page that
+//! wasn't finished.
+
+use std::io::IsTerminal;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use caucus_backup::{Error, exceeded_limit};
+use caucus_cli::endpoints::{Cluster, client_files};
+use caucus_cli::fatal::Fatal;
+use caucus_cli::output::Form;
+use caucus_etcd::check::MAX_REQUEST_BYTES;
+use caucus_etcd::etcdserverpb::RangeRequest;
+use caucus_etcd::mvccpb::KeyValue;
+use caucus_tls::ClientFiles;
+use futures::StreamExt as _;
+use indicatif::{ProgressBar, ProgressStyle};
+use prost::Message as _;
+use serde_json::json;
+use tonic::Code;
+
+use super::snapshot;
+use super::state::State;
+use super::store::{Refused, Store, put_request};
+
+/// Keys of a page. Larger ones are read in no less time, and what is done again after a cut grows.
+const PAGE_KEYS: i64 = 500;
+/// Between two lines where nobody sees the bar.
+const LINE_EVERY: Duration = Duration::from_secs(5);
+
+/// Options of `caucus import etcd`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Leases aren't copied: keys that have one are copied without it and counted, or left out.
+
+Example:
+  caucus import etcd --from http://10.0.0.1:2379 --prefix /registry/ --resume copy.state
+  caucus import etcd --snapshot backup.db")]
+pub struct Args {
+    /// Members of the etcd to copy from.
+    #[arg(
+        long,
+        required_unless_present = "snapshot",
+        value_delimiter = ',',
+        value_name = "URL"
+    )]
+    from: Vec<String>,
+
+    /// Instead of a living etcd, a file of `etcdctl snapshot save`, or the `db` of a member that is stopped. With leases; revisions
+    /// go on above those of the file, so the cluster must be empty, or have no keys with --prefix.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["from", "resume", "skip_leased", "follow_compaction"])]
+    snapshot: Option<PathBuf>,
+
+    #[command(flatten)]
+    from_tls: SourceTls,
+
+    /// Only keys that begin so.
+    #[arg(long, default_value = "")]
+    prefix: String,
+
+    /// File that says how far the copy has got; another start with it goes on there.
+    #[arg(long, value_name = "FILE")]
+    resume: Option<PathBuf>,
+
+    /// Puts under way at a time.
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=1024))]
+    parallel: u16,
+
+    /// Give up when a key could not be written for so long, in seconds.
+    #[arg(long, default_value_t = 60, value_name = "SECONDS")]
+    patience: u64,
+
+    /// Leave out keys that have a lease.
+    #[arg(long)]
+    skip_leased: bool,
+
+    /// If the source compacts the revision of the copy, go on at a newer one; the copy is then of no
+    /// single moment.
+    #[arg(long)]
+    follow_compaction: bool,
+
+    /// Check the keys and the target, and count the keys, without writing.
+    #[arg(long)]
+    dry_run: bool,
+
+    /// No progress on standard error.
+    #[arg(short, long)]
+    quiet: bool,
+
+    #[command(flatten)]
+    cluster: Cluster,
+
+    /// Form of the summary.
+    #[arg(short, long, value_enum, default_value = "table")]
+    output: Form,
+}
+
+/// Files for a source that speaks TLS.
+#[derive(Debug, clap::Args)]
+struct SourceTls {
+    /// For https in --from: the authorities that may have signed its certificates [default: those that this machine trusts].
+    #[arg(long, value_name = "FILE")]
+    from_cacert: Option<PathBuf>,
+
+    /// For https in --from: the certificate to show, if it wants one.
+    #[arg(long, value_name = "FILE", requires = "from_key")]
+    from_cert: Option<PathBuf>,
+
+    /// The private key of --from-cert.
+    #[arg(long, value_name = "FILE", requires = "from_cert")]
+    from_key: Option<PathBuf>,
+}
+
+impl SourceTls {
+    fn files(&self) -> ClientFiles {
+        client_files([&self.from_cacert, &self.from_cert, &self.from_key])
+    }
+}
+
+/// Copies; an error if a key could not be.
+pub(super) async fn run(args: Args) -> Result<(), Fatal> {
+    if let Some(file) = &args.snapshot {
+        let wanted = snapshot::Wanted {
+            file,
+            prefix: &args.prefix,
+            dry_run: args.dry_run,
+        };
+        let imported = snapshot::run(wanted, &args.cluster).await?;
+        return args.output.print(&imported);
+    }
+    let source = Store::new(&args.from, args.from_tls.files())?;
+    let first = source.range(&count(&args.prefix, 0)).await;
+    let first = first.map_err(|status| source.failure(&status))?;
+    let header = first.header.unwrap_or_default();
+    let new = State::new(header.cluster_id, args.prefix.as_bytes(), header.revision);
+    let state = match &args.resume {
+        Some(path) => State::resume(path, new)?,
+        None => new,
+    };
+    let target = Store::target(&args.cluster)?;
+    if first.count == 0 && !args.prefix.is_empty() {
+        let prefix = &args.prefix;
+        eprintln!("warning: the source has no keys with the prefix `{prefix}`");
+    }
+    super::warn_of_users(source.users().await);
+    if args.dry_run {
+        let reached = target.range(&count(&args.prefix, 0)).await;
+        reached.map_err(|status| target.failure(&status))?;
+        check_limits(&args, &source, state).await?;
+        return args.output.print(&json!({
+            "keys": first.count,
+            "revision": header.revision,
+        }));
+    }
+    let total = match state.after {
+        None => first.count,
+        // What it said at its beginning, if that can still be read.
+        Some(_) => {
+            let counted = source.range(&count(&args.prefix, state.revision)).await;
+            counted.map_or(first.count, |counted| counted.count)
+        }
+    };
+    let mut copy = Copy {
+        progress: Progress::new(u64::try_from(total).unwrap_or(0), args.quiet),
+        args,
+        source,
+        target,
+        state,
+        failed: 0,
+    };
+    copy.progress.set(copy.state.copied);
+    copy.all().await?;
+    copy.end().await
+}
+
+/// Reads the keys that are left to copy, and fails on the first one that the cluster would refuse for its size.
+async fn check_limits(args: &Args, source: &Store, mut state: State) -> Result<(), Fatal> {
+    loop {
+        let page = RangeRequest {
+            limit: PAGE_KEYS,
+            revision: if args.follow_compaction {
+                0
+            } else {
+                state.revision
+            },
+            ..range(&args.prefix, state.next_key(args.prefix.as_bytes()))
+        };
+        let page = source.range(&page).await;
+        let page = page.map_err(|status| source.failure(&status))?;
+        let is_copied = |pair: &&KeyValue| !args.skip_leased || pair.lease == 0;
+        for pair in page.kvs.iter().filter(is_copied) {
+            let bytes = put_request(pair).encoded_len();
+            let too_long = (bytes > MAX_REQUEST_BYTES).then(|| {
+                format!("the request has {bytes} bytes, and the limit is {MAX_REQUEST_BYTES}")
+            });
+            if let Some(why) = exceeded_limit(&pair.key, pair.value.len()).or(too_long) {
+                return Err(Error::too_large(&pair.key, why).into());
+            }
+        }
+        match page.kvs.last() {
+            Some(last) if page.more => state.advance(&last.key, 0, 0),
+            _ => return Ok(()),
+        }
+    }
+}
+
+fn count(prefix: &str, revision: i64) -> RangeRequest {
+    RangeRequest {
+        count_only: true,
+        revision,
+        ..range(prefix, prefix.as_bytes().to_vec())
+    }
+}
+
+fn range(prefix: &str, from: Vec<u8>) -> RangeRequest {
+    let end = match caucus_engine::keys::prefix_end(prefix.as_bytes()) {
+        end if end.is_empty() => vec![0],
+        end => end.to_vec(),
+    };
+    let from = match from.is_empty() {
+        true => vec![0],
+        false => from,
+    };
+    RangeRequest {
+        key: from.into(),
+        range_end: end.into(),
+        ..RangeRequest::default()
+    }
+}
+
+struct Copy {
+    args: Args,
+    source: Store,
+    target: Store,
+    state: State,
+    failed: u64,
+    progress: Progress,
+}
+
+impl Copy {
+    async fn all(&mut self) -> Result<(), Fatal> {
+        loop {
+            let page = RangeRequest {
+                limit: PAGE_KEYS,
+                revision: self.state.revision,
+                ..range(
+                    &self.args.prefix,
+                    self.state.next_key(self.args.prefix.as_bytes()),
+                )
+            };
+            let page = match self.source.range(&page).await {
+                Ok(page) => page,
+                Err(status) if status.code() == Code::OutOfRange => {
+                    self.follow().await?;
+                    continue;
+                }
+                Err(status) => return Err(self.source.failure(&status)),
+            };
+            let more = page.more;
+            self.page(page.kvs).await?;
+            if !more {
+                return Ok(());
+            }
+        }
+    }
+
+    /// The revision of the copy is gone from the source.
+    async fn follow(&mut self) -> Result<(), Fatal> {
+        let gone = self.state.revision;
+        if !self.args.follow_compaction {
+            return Err(Fatal::failed(format!(
+                "the source has compacted revision {gone}, of which {} keys are copied: begin anew, or \
+                 go on at a newer one with --follow-compaction",
+                self.state.copied
+            )));
+        }
+        let now = self.source.range(&count(&self.args.prefix, 0)).await;
+        let now = now.map_err(|status| self.source.failure(&status))?;
+        self.state.revision = now.header.unwrap_or_default().revision;
+        let newer = self.state.revision;
+        self.progress.say(&format!(
+            "revision {gone} is compacted, going on at {newer}"
+        ));
+        Ok(())
+    }
+
+    async fn page(&mut self, keys: Vec<KeyValue>) -> Result<(), Fatal> {
+        let Some(last) = keys.last().map(|pair| pair.key.clone()) else {
+            return Ok(());
+        };
+        let leased = keys.iter().filter(|pair| pair.lease != 0).count() as u64;
+        let skips = self.args.skip_leased;
+        let wanted: Vec<KeyValue> = keys
+            .into_iter()
+            .filter(|pair| !skips || pair.lease == 0)
+            .collect();
+        let patience = Duration::from_secs(self.args.patience);
+        let (target, parallel) = (&self.target, usize::from(self.args.parallel));
+        let puts = futures::stream::iter(wanted).map(|pair| target.put(pair, patience));
+        let done: Vec<Result<(), Refused>> = puts.buffer_unordered(parallel).collect().await;
+        let mut copied = 0;
+        for put in done {
+            match put {
+                Ok(()) => copied += 1,
+                Err(Refused {
+                    key,
+                    status,
+                    is_final: true,
+                }) => {
+                    self.failed += 1;
+                    let said = status.message();
+                    self.progress
+                        .say(&format!("{}: {said}", key.escape_ascii()));
+                }
+                Err(refused) => return Err(self.target.failure(&refused.status)),
+            }
+        }
+        self.state.advance(&last, copied, leased);
+        if let Some(path) = &self.args.resume {
+            self.state.save(path)?;
+        }
+        self.progress.set(self.state.copied);
+        Ok(())
+    }
+
+    async fn end(self) -> Result<(), Fatal> {
+        self.progress.end();
+        let there = self.target.range(&count(&self.args.prefix, 0)).await;
+        let there = there.map_err(|status| self.target.failure(&status))?.count;
+        self.args.output.print(&json!({
+            "copied": self.state.copied,
+            "failed": self.failed,
+            "with_lease": self.state.leased,
+            "revision": self.state.revision,
+            "keys_in_cluster": there,
+        }))?;
+        if self.state.leased > 0 && !self.args.quiet {
+            let done = match self.args.skip_leased {
+                true => "were left out",
+                false => "were copied without it",
+            };
+            eprintln!("{} keys with a lease {done}", self.state.leased);
+        }
+        if self.failed > 0 {
+            return Err(Fatal::failed(format!(
+                "{} keys could not be copied",
+                self.failed
+            )));
+        }
+        if u64::try_from(there).unwrap_or(0) < self.state.copied {
+            return Err(Fatal::failed(format!(
+                "{} keys were copied, and {there} are there: somebody deletes them",
+                self.state.copied
+            )));
+        }
+        Ok(())
+    }
+}
+
+/// Progress for the eye: a bar on a terminal, else a line now and then.
+struct Progress {
+    bar: ProgressBar,
+    total: u64,
+    quiet: bool,
+    lines: bool,
+    said: std::cell::Cell<Instant>,
+}
+
+impl Progress {
+    fn new(total: u64, quiet: bool) -> Progress {
+        let is_seen = std::io::stderr().is_terminal();
+        let bar = match quiet || !is_seen {
+            true => ProgressBar::hidden(),
+            false => ProgressBar::new(total),
+        };
+        let template = "{bar:40} {pos}/{len} keys {per_sec} {eta}";
+        let style = ProgressStyle::with_template(template).expect("a fixed template");
+        Progress {
+            bar: bar.with_style(style),
+            total,
+            quiet,
+            lines: !quiet && !is_seen,
+            said: std::cell::Cell::new(Instant::now()),
+        }
+    }
+
+    fn set(&self, copied: u64) {
+        self.bar.set_position(copied);
+        if self.lines && self.said.get().elapsed() >= LINE_EVERY {
+            self.said.set(Instant::now());
+            eprintln!("{copied} of {} keys", self.total);
+        }
+    }
+
+    fn say(&self, what: &str) {
+        if !self.quiet {
+            self.bar.suspend(|| eprintln!("{what}"));
+        }
+    }
+
+    fn end(&self) {
+        self.bar.finish_and_clear();
+    }
+}

@@ -1,0 +1,41 @@
+//! `caucus import`: the data of another store, while that one goes on.
+#![allow(
+    clippy::disallowed_methods,
+    reason = "an import uses the real clock and runs its own tasks"
+)]
+
+mod etcd;
+mod snapshot;
+mod state;
+mod store;
+mod zookeeper;
+
+use caucus_cli::fatal::Fatal;
+use caucus_cli::run::on_one_core;
+
+/// Copy the data of another store into a cluster.
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Copy the keys of an etcd, as they are at one revision.
+    Etcd(etcd::Args),
+    /// Copy the nodes of a living ZooKeeper, until nothing is new.
+    Zookeeper(zookeeper::Args),
+}
+
+/// Does it.
+pub fn run(command: Command) -> Result<(), Fatal> {
+    match command {
+        Command::Etcd(args) => on_one_core(etcd::run(args)),
+        Command::Zookeeper(args) => on_one_core(zookeeper::run(args)),
+    }
+}
+
+/// Warns that the users of an etcd are not imported.
+fn warn_of_users(users: usize) {
+    if users > 0 {
+        eprintln!(
+            "warning: the source has {users} users; users and roles are not imported, and the keys are open to all clients until \
+             `caucus auth enable`"
+        );
+    }
+}

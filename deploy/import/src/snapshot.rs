@@ -1,0 +1,179 @@
+//! `caucus import etcd --snapshot`: a file of etcd, put into a cluster as a backup is.
+
+use std::fs::File;
+use std::io::{Read as _, Seek as _, SeekFrom};
+use std::path::Path;
+
+use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
+use bytes::Bytes;
+use caucus_api::backup::{Deleted, Entry, Kind, Lease};
+use caucus_api::shard::{Item, Record};
+use caucus_backup::{Error, Where};
+use caucus_cli::backup::Restoration;
+use caucus_cli::endpoints::Cluster;
+use caucus_cli::fatal::Fatal;
+use caucus_etcd::bolt::{Broken, Database, LeaseRecord, Pairs};
+use caucus_etcd::mvccpb::KeyValue;
+use prost::Message as _;
+use serde_json::Value;
+
+/// Entries that are handed on together.
+const TOGETHER: usize = 1000;
+/// Formats in which snapshots are often stored: the offset of the magic number, the number, and the name.
+const ARCHIVES: [(usize, &[u8], &str); 6] = [
+    (0, b"PK\x03\x04", "zip"),
+    (0, b"\x1f\x8b", "gzip"),
+    (0, b"\x28\xb5\x2f\xfd", "zstd"),
+    (0, b"\xfd7zXZ\0", "xz"),
+    (0, b"BZh", "bzip2"),
+    (257, b"ustar", "tar"),
+];
+
+/// What is to be copied.
+pub(super) struct Wanted<'a> {
+    pub(super) file: &'a Path,
+    /// Only keys that begin so.
+    pub(super) prefix: &'a str,
+    /// Check the file and the target, and write nothing.
+    pub(super) dry_run: bool,
+}
+
+/// Copies; what was done.
+pub(super) async fn run(wanted: Wanted<'_>, cluster: &Cluster) -> Result<Value, Fatal> {
+    let named =
+        |why: &dyn std::fmt::Display| Fatal::setup(format!("{}: {why}", wanted.file.display()));
+    let database = open(wanted.file).map_err(|why| named(&why))?;
+    let mut revision = 0;
+    for entry in of(&database).map_err(|error| named(&error))? {
+        revision = entry.map_err(|error| named(&error))?.0.max(revision);
+    }
+    let restoration = Restoration {
+        source: &wanted.file.display().to_string(),
+        wanted: Where {
+            prefix: wanted.prefix.to_owned().into(),
+            to: None,
+        },
+        known: wanted.prefix.is_empty().then_some(revision),
+        revision,
+        if_empty: None,
+        if_occupied: "import into an empty cluster, or select other keys with --prefix",
+        bytes_per_second: None,
+        dry_run: wanted.dry_run,
+    };
+    let done = restoration.run(cluster, async |into, target| {
+        let broken = |error: Broken| Error::Cluster(named(&error).message);
+        let entries = of(&database).map_err(broken)?;
+        let mut entries = entries.map(|entry| entry.map(|(_, entry)| entry).map_err(broken));
+        let some = std::iter::from_fn(|| {
+            let some: Result<Vec<Entry>, Error> = entries.by_ref().take(TOGETHER).collect();
+            some.map(|some| (!some.is_empty()).then_some(some))
+                .transpose()
+        });
+        caucus_backup::write((futures::stream::iter(some), u64::MAX), into, target).await
+    });
+    let done = done.await?;
+    let users = database.bucket("authUsers").ok().flatten();
+    super::warn_of_users(users.map_or(0, |users| users.map_while(Result::ok).count()));
+    Ok(done)
+}
+
+fn open(path: &Path) -> Result<Database, String> {
+    if path.is_dir() {
+        return Err(
+            "this is a directory; the database of a stopped member is member/snap/db in its data directory"
+                .to_owned(),
+        );
+    }
+    let mut file = File::open(path).map_err(|error| error.to_string())?;
+    let mut start = Vec::new();
+    let read = (&file).take(512).read_to_end(&mut start);
+    read.and_then(|_| file.rewind())
+        .map_err(|error| error.to_string())?;
+    let is_format = |(at, magic, _): &&(usize, &[u8], &str)| {
+        start.get(*at..).is_some_and(|rest| rest.starts_with(magic))
+    };
+    if let Some((_, _, format)) = ARCHIVES.iter().find(is_format) {
+        return Err(format!(
+            "this is a {format} file: unpack it and import the snapshot in it"
+        ));
+    }
+    check(&mut file)?;
+    Database::open(file).map_err(|error| error.to_string())
+}
+
+/// A file that `etcdctl` has saved ends with a checksum; the file of a member doesn't.
+fn check(file: &mut File) -> Result<(), String> {
+    let failed = |error: std::io::Error| error.to_string();
+    let length = file.metadata().map_err(failed)?.len();
+    let sum_bytes = SHA256_OUTPUT_LEN as u64;
+    if length % 512 != sum_bytes {
+        return Ok(());
+    }
+    let mut sum = Context::new(&SHA256);
+    let mut left = length - sum_bytes;
+    let mut buffer = vec![0; 1 << 20];
+    while left > 0 {
+        let some = buffer
+            .len()
+            .min(usize::try_from(left).unwrap_or(usize::MAX));
+        file.read_exact(&mut buffer[..some]).map_err(failed)?;
+        sum.update(&buffer[..some]);
+        left -= some as u64;
+    }
+    let mut said = [0; SHA256_OUTPUT_LEN];
+    file.read_exact(&mut said).map_err(failed)?;
+    file.seek(SeekFrom::Start(0)).map_err(failed)?;
+    match sum.finish().as_ref() == said {
+        true => Ok(()),
+        false => Err("it is damaged: its checksum is another one".to_owned()),
+    }
+}
+
+/// Leases, and then changes in the order of their revisions.
+fn of(
+    database: &Database,
+) -> Result<impl Iterator<Item = Result<(u64, Entry), Broken>> + '_, Broken> {
+    let missing = || Broken::NoDatabase;
+    let keys = database.bucket("key")?.ok_or_else(missing)?;
+    let leases = database.bucket("lease")?;
+    let leases = leases.into_iter().flatten().map(|pair| {
+        let (_, value) = pair?;
+        let lease = LeaseRecord::decode(&value[..]).map_err(|_| Broken::NoDatabase)?;
+        let lease = Lease {
+            id: lease.id as u64,
+            ttl_s: lease.ttl.max(1) as u64,
+        };
+        Ok((0, Entry::from(Kind::Lease(lease))))
+    });
+    Ok(leases.chain(changes(keys)))
+}
+
+fn changes(keys: Pairs<'_>) -> impl Iterator<Item = Result<(u64, Entry), Broken>> + '_ {
+    let one = |pair: Result<(Vec<u8>, Vec<u8>), Broken>| {
+        let (at, value) = pair?;
+        let revision = at.first_chunk().map(|main| u64::from_be_bytes(*main));
+        let revision = revision.ok_or(Broken::NoDatabase)?;
+        if value.is_empty() {
+            // Where revisions were made to go on.
+            return Ok(None);
+        }
+        let pair = KeyValue::decode(&value[..]).map_err(|_| Broken::NoDatabase)?;
+        let key: Bytes = pair.key;
+        let kind = match at.get(17) {
+            Some(b't') => Kind::Deleted(Deleted { key, revision }),
+            _ => Kind::Key(Item {
+                key,
+                record: Some(Record {
+                    create_revision: pair.create_revision as u64,
+                    mod_revision: revision,
+                    version: pair.version as u64,
+                    lease: pair.lease as u64,
+                    value: pair.value,
+                    ..Record::default()
+                }),
+            }),
+        };
+        Ok(Some((revision, Entry::from(kind))))
+    };
+    keys.filter_map(move |pair| one(pair).transpose())
+}

@@ -1,0 +1,223 @@
+//! A store that speaks etcd's protocol, plain or through TLS, by all the addresses that are known of it.
+
+use std::error::Error as _;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use caucus_cli::endpoints::{Cluster, listed};
+use caucus_cli::fatal::Fatal;
+use caucus_etcd::etcdserverpb::auth_client::AuthClient;
+use caucus_etcd::etcdserverpb::kv_client::KvClient;
+use caucus_etcd::etcdserverpb::{AuthUserListRequest, PutRequest, RangeRequest, RangeResponse};
+use caucus_etcd::mvccpb::KeyValue;
+use caucus_tls::{ClientFiles, Connector, Stream, root_cause};
+use futures::future::BoxFuture;
+use http::Uri;
+use hyper_util::rt::TokioIo;
+use tonic::codegen::Service;
+use tonic::metadata::AsciiMetadataValue;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Request, Status};
+
+/// As large as etcd's own client takes.
+const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
+const USERS_TIMEOUT: Duration = Duration::from_secs(5);
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// A key that was not written.
+pub(super) struct Refused {
+    pub(super) key: Vec<u8>,
+    pub(super) status: Status,
+    /// It never will be.
+    pub(super) is_final: bool,
+}
+
+/// One store.
+pub(super) struct Store {
+    urls: Vec<String>,
+    channels: Vec<Channel>,
+    /// The header that signs in to Caucus.
+    authorization: Option<AsciiMetadataValue>,
+    /// The one in use.
+    at: AtomicUsize,
+}
+
+impl Store {
+    /// Nothing is connected yet. `files`: for addresses with `https://`.
+    pub(super) fn new(urls: &[String], files: ClientFiles) -> Result<Store, Fatal> {
+        let urls = listed(urls);
+        if urls.is_empty() {
+            return Err(Fatal::setup("no address is given; one is http://HOST:PORT"));
+        }
+        if urls.iter().any(|url| url.contains('@')) {
+            return Err(Fatal::setup(
+                "--from: credentials in a URL are not supported; use a client certificate or --snapshot",
+            ));
+        }
+        // Read only where they are wanted: a machine may trust nobody.
+        let tls = match urls.iter().any(|url| url.starts_with("https://")) {
+            true => {
+                let opened = Connector::open(files, vec![b"h2".to_vec()]);
+                Some(Arc::new(opened.map_err(Fatal::setup)?))
+            }
+            false => None,
+        };
+        let channel = |url: &String| {
+            let whole = match url.contains("://") {
+                true => url.clone(),
+                false => format!("http://{url}"),
+            };
+            let endpoint = Endpoint::from_shared(whole);
+            let endpoint = endpoint.map_err(|error| Fatal::setup(format!("{url}: {error}")))?;
+            let dialer = Dialer(tls.clone().filter(|_| url.starts_with("https://")));
+            Ok(endpoint.connect_with_connector_lazy(dialer))
+        };
+        Ok(Store {
+            channels: urls.iter().map(channel).collect::<Result<_, Fatal>>()?,
+            urls,
+            authorization: None,
+            at: AtomicUsize::new(0),
+        })
+    }
+
+    /// The cluster that receives the keys, with the user's credentials.
+    pub(super) fn target(cluster: &Cluster) -> Result<Store, Fatal> {
+        let endpoints = cluster.connect()?;
+        let urls = (0..endpoints.len()).map(|index| endpoints.base(index).to_owned());
+        let header = cluster.credentials(&endpoints)?;
+        let header = header.map(|(user, password)| caucus_sdk::authorization(&user, &password));
+        Ok(Store {
+            authorization: header.and_then(|header| header.as_bytes().try_into().ok()),
+            ..Store::new(&urls.collect::<Vec<_>>(), cluster.tls.files())?
+        })
+    }
+
+    fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        if let Some(header) = self.authorization.clone() {
+            request.metadata_mut().insert("authorization", header);
+        }
+        request
+    }
+
+    fn channel(&self, at: usize) -> Channel {
+        self.channels[at % self.channels.len()].clone()
+    }
+
+    fn client(&self, at: usize) -> KvClient<Channel> {
+        KvClient::new(self.channel(at)).max_decoding_message_size(ANSWER_BYTES_MAX)
+    }
+
+    /// The number of users; 0 if the store does not report them.
+    pub(super) async fn users(&self) -> usize {
+        let mut client = AuthClient::new(self.channel(self.at.load(Ordering::Relaxed)));
+        let list = client.user_list(AuthUserListRequest::default());
+        match tokio::time::timeout(USERS_TIMEOUT, list).await {
+            Ok(Ok(list)) => list.into_inner().users.len(),
+            Ok(Err(_)) | Err(_) => 0,
+        }
+    }
+
+    /// Asks each address until one answers.
+    pub(super) async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Status> {
+        let mut last = Status::unavailable("there is no address");
+        for _ in 0..self.channels.len() {
+            let at = self.at.load(Ordering::Relaxed);
+            let mut client = self.client(at);
+            match client.range(self.request(request.clone())).await {
+                Ok(answer) => return Ok(answer.into_inner()),
+                Err(status) if may_pass(&status) => last = status,
+                Err(status) => return Err(status),
+            }
+            self.leave(at);
+        }
+        Err(last)
+    }
+
+    pub(super) async fn put(&self, pair: KeyValue, patience: Duration) -> Result<(), Refused> {
+        let (begun, mut pause) = (Instant::now(), PAUSE_MIN);
+        loop {
+            let at = self.at.load(Ordering::Relaxed);
+            let mut client = self.client(at);
+            let status = match client.put(self.request(put_request(&pair))).await {
+                Ok(_) => return Ok(()),
+                Err(status) => status,
+            };
+            let passes = may_pass(&status);
+            if !passes || begun.elapsed() >= patience {
+                return Err(Refused {
+                    key: pair.key.to_vec(),
+                    status,
+                    is_final: !passes,
+                });
+            }
+            self.leave(at);
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(PAUSE_MAX);
+        }
+    }
+
+    /// The next one is tried, unless somebody has gone on already.
+    fn leave(&self, at: usize) {
+        let _ = self
+            .at
+            .compare_exchange(at, at + 1, Ordering::Relaxed, Ordering::Relaxed);
+    }
+
+    /// Why it didn't answer.
+    pub(super) fn failure(&self, status: &Status) -> Fatal {
+        let urls = self.urls.join(", ");
+        let why = match status.source() {
+            Some(cause) => root_cause(cause),
+            None => status.message().to_owned(),
+        };
+        Fatal::failed(format!("{urls}: {:?}: {why}", status.code()))
+    }
+}
+
+/// The request that copies a key.
+pub(super) fn put_request(pair: &KeyValue) -> PutRequest {
+    PutRequest {
+        key: pair.key.clone(),
+        value: pair.value.clone(),
+        ..PutRequest::default()
+    }
+}
+
+/// Whether the same request may succeed later, or elsewhere.
+fn may_pass(status: &Status) -> bool {
+    matches!(
+        status.code(),
+        Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted | Code::Unknown
+    )
+}
+
+/// Opens connections, through TLS if there are files for that.
+#[derive(Clone)]
+struct Dialer(Option<Arc<Connector>>);
+
+impl Service<Uri> for Dialer {
+    type Response = TokioIo<Stream>;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<TokioIo<Stream>>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let tls = self.0.clone();
+        Box::pin(async move {
+            let host = uri.host().unwrap_or_default();
+            let port = uri
+                .port_u16()
+                .unwrap_or(if tls.is_some() { 443 } else { 80 });
+            let stream = Connector::dial(tls.as_deref(), &format!("{host}:{port}")).await?;
+            Ok(TokioIo::new(stream))
+        })
+    }
+}

@@ -1,0 +1,174 @@
+//! `caucus cert`: certificates for a laboratory, from an authority that lies beside them.
+
+use std::fs;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use caucus_cli::fatal::Fatal;
+use rcgen::{
+    BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose,
+};
+use time::{Duration, OffsetDateTime};
+
+use crate::config::{PeerTls, Tls};
+
+/// An authority lives longer than what it signs.
+const AUTHORITY_DAYS: i64 = 3650;
+/// Clocks differ: certificates are valid from so long ago.
+const EARLIER: Duration = Duration::DAY;
+
+/// Make certificates for a laboratory, and an authority that signs them if there is none yet.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Writes ca.crt and ca.key, which signs: keep it to yourself; node.crt and node.key, for both ports of nodes;
+client.crt and client.key, for clients that must show one.
+
+Examples:
+  caucus cert --host db1.example.org,10.0.0.1 --dir certs
+  caucus server --set tls.cert=certs/node.crt --set tls.key=certs/node.key
+  caucus --endpoints https://db1.example.org:7400 --cacert certs/ca.crt kv list /")]
+pub struct Args {
+    /// Where the files are, or will be.
+    #[arg(long, default_value = "./caucus-certs", value_name = "DIR")]
+    dir: PathBuf,
+
+    /// Names and addresses by which nodes are reached, beside those of this machine alone.
+    #[arg(long, value_delimiter = ',', value_name = "HOST")]
+    host: Vec<String>,
+
+    /// The name of the client.
+    #[arg(long, default_value = "client", value_name = "NAME")]
+    client: String,
+
+    /// The days for which they are valid.
+    #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
+    days: u32,
+}
+
+/// Makes them, and says what they are for.
+pub fn run(args: &Args) -> Result<(), Fatal> {
+    let valid = Duration::days(i64::from(args.days));
+    make(&args.dir, &args.host, &args.client, valid)?;
+    let dir = args.dir.display();
+    println!("{dir}/ca.crt {dir}/node.crt {dir}/node.key {dir}/client.crt {dir}/client.key");
+    Ok(())
+}
+
+/// The configuration of nodes whose certificates are in a directory: TLS on both ports.
+pub(crate) fn of_nodes(dir: &Path) -> Tls {
+    let (cert, key, ca) = (
+        dir.join("node.crt"),
+        dir.join("node.key"),
+        dir.join("ca.crt"),
+    );
+    Tls {
+        cert: cert.clone(),
+        key: key.clone(),
+        peers: PeerTls::Only,
+        peer_cert: cert,
+        peer_key: key,
+        peer_ca: ca,
+        ..crate::config::Config::default().tls
+    }
+}
+
+/// Makes certificates for nodes and a client, signed by the authority in the directory.
+pub(crate) fn make(
+    dir: &Path,
+    hosts: &[String],
+    client: &str,
+    valid: Duration,
+) -> Result<(), Fatal> {
+    fs::create_dir_all(dir).map_err(|error| failed(dir, error))?;
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    let now = now.map_or(0, |since| since.as_secs() as i64);
+    let now = OffsetDateTime::from_unix_timestamp(now).map_err(Fatal::failed)?;
+    let authority = authority(dir, now)?;
+    let until = now + valid;
+
+    let mut names: Vec<String> = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into();
+    names.extend(
+        hosts
+            .iter()
+            .filter(|host| !names.contains(host))
+            .cloned()
+            .collect::<Vec<_>>(),
+    );
+    let mut node = signed("node", names, (now, until))?;
+    // A node is a server for clients and for nodes, and a client of other nodes.
+    node.extended_key_usages = vec![
+        ExtendedKeyUsagePurpose::ServerAuth,
+        ExtendedKeyUsagePurpose::ClientAuth,
+    ];
+    write(dir, "node", &node, &authority)?;
+    let mut user = signed(client, Vec::new(), (now, until))?;
+    user.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    write(dir, "client", &user, &authority)
+}
+
+fn authority(dir: &Path, now: OffsetDateTime) -> Result<Issuer<'static, KeyPair>, Fatal> {
+    let (cert, key) = (dir.join("ca.crt"), dir.join("ca.key"));
+    if cert.exists() || key.exists() {
+        let read = |file: &Path| fs::read_to_string(file).map_err(|error| failed(file, error));
+        let pair = KeyPair::from_pem(&read(&key)?).map_err(|error| failed(&key, error))?;
+        return Issuer::from_ca_cert_pem(&read(&cert)?, pair).map_err(|error| failed(&cert, error));
+    }
+    let until = now + Duration::days(AUTHORITY_DAYS);
+    let mut params = signed("Caucus laboratory", Vec::new(), (now, until))?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    let pair = KeyPair::generate().map_err(Fatal::failed)?;
+    let made = params.self_signed(&pair).map_err(Fatal::failed)?;
+    keep(&key, &pair.serialize_pem(), true)?;
+    keep(&cert, &made.pem(), false)?;
+    Ok(Issuer::new(params, pair))
+}
+
+fn signed(
+    name: &str,
+    hosts: Vec<String>,
+    (from, until): (OffsetDateTime, OffsetDateTime),
+) -> Result<CertificateParams, Fatal> {
+    let mut params = CertificateParams::new(hosts)
+        .map_err(|error| Fatal::setup(format!("--host: not a name or an address: {error}")))?;
+    params.distinguished_name.push(DnType::CommonName, name);
+    (params.not_before, params.not_after) = (from - EARLIER, until);
+    params.use_authority_key_identifier_extension = true;
+    Ok(params)
+}
+
+fn write(
+    dir: &Path,
+    name: &str,
+    params: &CertificateParams,
+    authority: &Issuer<'static, KeyPair>,
+) -> Result<(), Fatal> {
+    let pair = KeyPair::generate().map_err(Fatal::failed)?;
+    let made: Certificate = params.signed_by(&pair, authority).map_err(Fatal::failed)?;
+    keep(
+        &dir.join(format!("{name}.key")),
+        &pair.serialize_pem(),
+        true,
+    )?;
+    keep(&dir.join(format!("{name}.crt")), &made.pem(), false)
+}
+
+/// Writes a file whole, or not at all: nodes may be reading it.
+fn keep(file: &Path, text: &str, is_secret: bool) -> Result<(), Fatal> {
+    let new = file.with_extension("new");
+    let mode = if is_secret { 0o600 } else { 0o644 };
+    let mut options = fs::OpenOptions::new();
+    let options = options.write(true).create(true).truncate(true).mode(mode);
+    let written = options.open(&new).and_then(|mut opened| {
+        opened.write_all(text.as_bytes())?;
+        fs::rename(&new, file)
+    });
+    written.map_err(|error| failed(file, error))
+}
+
+fn failed(file: &Path, error: impl std::fmt::Display) -> Fatal {
+    Fatal::setup(format!("{}: {error}", file.display()))
+}

@@ -1,0 +1,223 @@
+//! The cluster as its nodes see it together.
+
+use std::time::Duration;
+
+use caucus_cli::endpoints::{Ask, Cluster, Endpoints, Error};
+use caucus_cli::fatal::Fatal;
+use hyper::Method;
+use serde_json::Value;
+
+use super::finding::Finding;
+use super::{nodes, watchdog};
+
+/// Nodes that differ by fewer replicas are left as they are.
+const REPLICAS_APART: u64 = 3;
+/// A lead more or less says little: one group may have as much work as two others.
+const LEADS_APART: u64 = 3;
+
+/// All that can be found out from afar.
+pub(super) async fn examine(cluster: &Cluster, watch: Duration) -> Result<Vec<Finding>, Fatal> {
+    let endpoints = cluster.connect()?;
+    let seen = match get(&endpoints, "/v1/cluster").await {
+        Ok(seen) => seen,
+        Err(error) => {
+            let remedy = "see that the nodes run, and what their logs say; --endpoints names them";
+            return Ok(vec![Finding::critical(
+                "cluster",
+                error.to_string(),
+                remedy,
+            )]);
+        }
+    };
+    let mut found = health(&seen);
+    found.push(level(&seen));
+    if let Ok(auth) = get(&endpoints, "/v1/auth").await {
+        found.push(users(&seen, &auth));
+    }
+    let moves = get(&endpoints, "/v1/rebalance").await;
+    let is_paused = moves.is_ok_and(|moves| moves["paused"] == true);
+    found.extend(balance(&seen, is_paused));
+    let nodes = nodes::watch(&seen, cluster, watch).await;
+    let is_whole = !any_node(&seen, |node| node["suspect"] == true);
+    found.extend(watchdog::examine(&nodes, is_whole));
+    Ok(found)
+}
+
+async fn get(endpoints: &Endpoints, path: &str) -> Result<Value, Error> {
+    let ask = Ask::new(Method::GET, path.to_owned());
+    endpoints.send_for_json(&ask).await
+}
+
+fn any_node(seen: &Value, is_so: impl Fn(&Value) -> bool) -> bool {
+    let nodes = seen["nodes"].as_array();
+    nodes.into_iter().flatten().any(is_so)
+}
+
+/// What `caucus cluster status` says: nodes that are silent, groups without a leader, replicas behind, mixed releases.
+fn health(seen: &Value) -> Vec<Finding> {
+    let problems = seen["problems"].as_array().into_iter().flatten();
+    let problems = problems.map(|problem| {
+        let text = |name: &str| problem[name].as_str().unwrap_or_default();
+        let (why, remedy) = (text("problem"), text("advice"));
+        match problem["status"] == "unavailable" {
+            true => Finding::critical("cluster", why, remedy),
+            false => Finding::warning("cluster", why, remedy),
+        }
+    });
+    let found: Vec<Finding> = problems.collect();
+    if !found.is_empty() {
+        return found;
+    }
+    let count = |name: &str| seen[name].as_array().map_or(0, Vec::len);
+    let (nodes, groups) = (count("nodes"), count("groups"));
+    let why = format!("healthy, as far as its {nodes} nodes know; {groups} groups");
+    vec![Finding::ok("cluster", why)]
+}
+
+/// Whether the cluster uses what all of its nodes can do.
+fn level(seen: &Value) -> Finding {
+    let used = seen["level"].as_u64().unwrap_or(0);
+    let nodes = seen["nodes"].as_array().into_iter().flatten();
+    // Nobody knows it of a node that is silent.
+    let known = nodes.map(|node| node["level"].as_u64().unwrap_or(used));
+    let known = known.min().unwrap_or(used);
+    match known > used {
+        true => Finding::warning(
+            "format level",
+            format!("all nodes know level {known}, and the cluster uses {used}"),
+            "caucus cluster upgrade (no node can go back to the release before then)",
+        ),
+        false => Finding::ok("format level", format!("the cluster uses level {used}")),
+    }
+}
+
+/// Who may do what. Not a fault by itself: a network may be closed to others.
+fn users(seen: &Value, auth: &Value) -> Finding {
+    let is_reached = any_node(seen, |node| {
+        let address = node["client_address"].as_str().unwrap_or_default();
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        let host = host.trim_matches(['[', ']']);
+        let ip = host.parse::<std::net::IpAddr>();
+        host != "localhost" && !ip.is_ok_and(|ip| ip.is_loopback())
+    });
+    let said = match (auth["enabled"] == true, is_reached) {
+        (true, _) => "rights are checked",
+        (false, false) => "everybody on this machine may do everything",
+        (false, true) => {
+            "rights aren't checked: whoever reaches a client port may do everything (caucus auth enable)"
+        }
+    };
+    Finding::ok("users", said)
+}
+
+/// Whether the nodes that are up have about as many replicas and leads.
+fn balance(seen: &Value, is_paused: bool) -> Vec<Finding> {
+    let nodes = seen["nodes"].as_array().into_iter().flatten();
+    let nodes = nodes.filter(|node| node["state"] == "up" && node["roles"]["shard"] == true);
+    let nodes: Vec<&Value> = nodes.collect();
+    let ends = |what: &str| {
+        let of = |node: &&&Value| node[what].as_u64().unwrap_or(0);
+        let least = nodes.iter().min_by_key(of)?;
+        let most = nodes.iter().max_by_key(of)?;
+        let why = format!(
+            "node {} has {} {what}, node {} has {}",
+            most["node"],
+            of(&most),
+            least["node"],
+            of(&least)
+        );
+        Some((of(&most) - of(&least), why))
+    };
+    let mean = seen["groups"].as_array().map_or(0, Vec::len) / nodes.len().max(1);
+    let replicas = ends("replicas").filter(|(apart, _)| *apart >= REPLICAS_APART);
+    let leads = ends("leads").filter(|(apart, _)| *apart >= LEADS_APART.max(mean as u64));
+    let mut found = Vec::new();
+    if is_paused {
+        let why = "nothing moves by itself: an operator has paused it";
+        let remedy = "caucus rebalance resume";
+        found.push(Finding::warning("balance", why, remedy));
+    }
+    if let Some((_, why)) = replicas {
+        let remedy = "replicas move by themselves; what they wait for: caucus rebalance explain";
+        found.push(Finding::warning("balance", why, remedy));
+    }
+    if let Some((_, why)) = leads {
+        let remedy = "leads follow the work within minutes, or now: caucus group transfer-leader";
+        found.push(Finding::warning("balance", why, remedy));
+    }
+    if found.is_empty() {
+        let why = "the nodes have about as many replicas and leads";
+        found.push(Finding::ok("balance", why));
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::finding::Severity;
+    use super::*;
+
+    fn node(number: u64, replicas: u64, leads: u64) -> Value {
+        json!({
+            "node": number, "state": "up", "roles": {"shard": true}, "level": 2,
+            "replicas": replicas, "leads": leads,
+        })
+    }
+
+    fn seen(nodes: &[Value]) -> Value {
+        json!({"problems": [], "level": 2, "nodes": nodes, "groups": vec![Value::Null; 6]})
+    }
+
+    #[test]
+    fn problems_keep_their_weight_and_advice() {
+        let found = health(&json!({"problems": [
+            {"status": "unavailable", "problem": "no leader", "advice": "start nodes"},
+            {"status": "degraded", "problem": "node 3 is silent", "advice": "start it"},
+        ]}));
+        assert_eq!(
+            found[0],
+            Finding::critical("cluster", "no leader", "start nodes")
+        );
+        assert_eq!(found[1].severity, Severity::Warning);
+        assert_eq!(health(&seen(&[]))[0].severity, Severity::Ok);
+    }
+
+    #[test]
+    fn an_upgrade_is_to_be_ended() {
+        let mut cluster = seen(&[node(1, 6, 2), node(2, 6, 2)]);
+        assert_eq!(level(&cluster).severity, Severity::Ok);
+        cluster["level"] = json!(1);
+        assert_eq!(level(&cluster).severity, Severity::Warning);
+        // One that is silent may be older.
+        cluster["nodes"][1]["level"] = Value::Null;
+        assert_eq!(level(&cluster).severity, Severity::Ok);
+    }
+
+    #[test]
+    fn who_is_open_to_others_is_told() {
+        let said = |address: &str, is_on: bool| {
+            let seen = json!({ "nodes": [{ "client_address": address }] });
+            users(&seen, &json!({ "enabled": is_on })).why
+        };
+        assert!(said("127.0.0.1:7400", false).contains("on this machine"));
+        assert!(said("[::1]:7400", false).contains("on this machine"));
+        assert!(said("db1.example.org:7400", false).contains("caucus auth enable"));
+        assert!(!said("10.0.0.1:7400", true).contains("caucus auth enable"));
+    }
+
+    #[test]
+    fn only_much_more_is_uneven() {
+        let well = seen(&[node(1, 6, 3), node(2, 6, 2), node(3, 4, 1)]);
+        assert_eq!(balance(&well, false)[0].severity, Severity::Ok);
+        let mut uneven = seen(&[node(1, 6, 3), node(2, 6, 3), node(3, 3, 0)]);
+        let found = balance(&uneven, false);
+        assert_eq!(found.len(), 2);
+        assert_eq!(found[0].why, "node 2 has 6 replicas, node 3 has 3");
+        // It is to have none.
+        uneven["nodes"][2]["state"] = json!("draining");
+        assert_eq!(balance(&uneven, false)[0].severity, Severity::Ok);
+        assert_eq!(balance(&uneven, true)[0].severity, Severity::Warning);
+    }
+}

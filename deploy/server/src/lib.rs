@@ -1,0 +1,40 @@
+//! The commands of `caucus` that run or configure a node: `server`, `join`, `dev`, `doctor`, `cert` and `config check`.
+//!
+//! The entry points are blocking functions, so that their code is compiled in this crate.
+#![allow(
+    clippy::disallowed_methods,
+    reason = "the binary is where the real clock and real tasks are handed out"
+)]
+
+pub mod cert;
+mod config;
+pub mod dev;
+pub mod doctor;
+mod fatal;
+mod identity;
+mod listen;
+mod logging;
+mod node;
+pub mod server;
+
+use caucus_cli::fatal::Fatal;
+use caucus_cli::run::on_one_core;
+
+/// Runs `caucus dev`.
+pub fn run_dev(args: dev::Args) -> Result<(), Fatal> {
+    on_one_core(dev::run(args))
+}
+
+/// Runs `caucus doctor`.
+pub fn run_doctor(args: doctor::Args) -> Result<(), Fatal> {
+    on_one_core(doctor::run(args))
+}
+
+/// The allocator asks for pages of 2 MiB and uses little of most: 40 MiB of a node at rest. Where small ones can't be had
+/// it only takes more memory.
+pub fn allow_huge_pages(are_allowed: bool) {
+    #[cfg(target_os = "linux")]
+    let _ = rustix::thread::disable_transparent_huge_pages(!are_allowed);
+    #[cfg(not(target_os = "linux"))]
+    let _ = are_allowed;
+}

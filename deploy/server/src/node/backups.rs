@@ -1,0 +1,360 @@
+//! Scheduled backups. The leader of the placement group makes them, so one node does at a time.
+//!
+//! No backup error stops or blocks the node: the destination and the key file are opened for each attempt, off the runtime's
+//! threads, and a panic only fails that attempt.
+
+use std::panic::AssertUnwindSafe;
+use std::path::Path;
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use caucus_backup::{Ask, Contents, Error, Inventory, Key, Kind, Place, Refused, Source, Wish};
+use caucus_cli::backup::{read_key, shown};
+use caucus_cli::clock::unix_ms;
+use caucus_frontend::Frontend;
+use caucus_frontend::http::{Backups, Code, Problem, Wanted};
+use caucus_ring::{NodeId, Revision};
+use caucus_router::{Listing, Router};
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _};
+use metrics::{counter, gauge};
+use serde_json::json;
+use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::config;
+
+/// The interval between two checks whether this node is the leader.
+const LEADER_CHECK_EVERY: Duration = Duration::from_millis(500);
+/// The delay before the next attempt while another writer holds the destination.
+const BUSY_RETRY_AFTER: Duration = Duration::from_secs(10);
+/// The delay before the next attempt after a failure.
+const FAILURE_RETRY_AFTER: Duration = Duration::from_secs(60);
+/// A destination that cannot be listed within this time counts as failing.
+const LIST_TIMEOUT: Duration = Duration::from_secs(30);
+const NO_RESPONSE: &str = "the backup destination or the key file does not respond";
+
+caucus_metrics::table! {
+    /// When the last backup was made that this node knows of, in seconds of Unix time; before the first, when the node began to wait for it
+    SUCCESS = describe_gauge "caucus_backup_success_time_seconds" in Seconds;
+    /// Time between two backups, as configured
+    INTERVAL = describe_gauge "caucus_backup_interval_seconds" in Seconds;
+    /// Backups that failed
+    FAILURES = describe_counter "caucus_backup_failures_total" in Count;
+    /// Bytes that were written to where backups go
+    WRITTEN = describe_counter "caucus_backup_written_bytes_total" in Bytes;
+}
+
+/// The destination and the times of backups.
+#[derive(Clone)]
+pub(super) struct Schedule {
+    config: config::Backup,
+    /// The ID of this cluster, once it is known.
+    cluster: Arc<OnceLock<String>>,
+    failure: watch::Sender<Option<String>>,
+}
+
+/// What a node remembers while it is the leader.
+#[derive(Default)]
+struct Term {
+    /// Whether an attempt has listed the destination.
+    has_listed: bool,
+    /// Whether an attempt has found a backup to be due.
+    has_started: bool,
+}
+
+impl Schedule {
+    /// Returns `None` if no destination is configured. Performs no I/O.
+    ///
+    /// # Errors
+    ///
+    /// The address is malformed.
+    pub(super) fn open(config: &config::Backup) -> Result<Option<Schedule>, String> {
+        if config.to.is_empty() {
+            return Ok(None);
+        }
+        Place::check(&config.to).map_err(|error| format!("backup.to: {error}"))?;
+        Ok(Some(Schedule {
+            config: config.clone(),
+            cluster: Arc::default(),
+            failure: watch::Sender::new(None),
+        }))
+    }
+
+    /// The cause of the last failed attempt; `None` after a success, and while another node makes the backups.
+    pub(super) fn failure(&self) -> watch::Receiver<Option<String>> {
+        self.failure.subscribe()
+    }
+
+    /// The response of `GET /v1/backups`, which the console shows.
+    pub(super) fn told(&self) -> Backups {
+        let this = self.clone();
+        // One listing at a time, even after its request has timed out: a hung file server must not collect threads.
+        let listings = Arc::new(Semaphore::new(1));
+        Arc::new(move || {
+            let (this, listings) = (this.clone(), listings.clone());
+            let listed = async move {
+                let permit = listings.acquire_owned().await;
+                let listing = tokio::spawn(async move {
+                    let _permit = permit;
+                    let (_, inventory) = this.list().await?;
+                    let mut listed = json!({
+                        "place": this.config.to,
+                        "every_minutes": this.config.every_minutes,
+                        "backups": shown(inventory.backups()),
+                    });
+                    if let Some(cluster) = this.cluster.get() {
+                        listed["cluster"] = cluster.clone().into();
+                    }
+                    if let Some(failure) = this.failure().borrow().clone() {
+                        listed["failure"] = failure.into();
+                    }
+                    Ok(listed)
+                });
+                listing.await.unwrap_or_else(|error| Err(error.to_string()))
+            };
+            let listed = timeout(LIST_TIMEOUT, listed);
+            Box::pin(listed.map(|listed| listed.unwrap_or_else(|_| Err(NO_RESPONSE.to_owned()))))
+        })
+    }
+
+    /// Makes backups whenever this node is the leader, until `shutdown`.
+    pub(super) async fn run(
+        self,
+        frontend: Frontend,
+        router: &Router,
+        node: NodeId,
+        shutdown: &CancellationToken,
+    ) {
+        gauge!(INTERVAL).set(self.interval().as_secs_f64());
+        counter!(FAILURES).increment(0);
+        let here = Here(frontend, router.clone());
+        let work = async { tokio::join!(self.check_settings(), self.follow(&here, node)) };
+        shutdown.run_until_cancelled(work).await;
+    }
+
+    fn interval(&self) -> Duration {
+        Duration::from_secs(self.config.every_minutes * 60)
+    }
+
+    /// Logs wrong settings at the start, and not only when this node becomes the leader.
+    async fn check_settings(&self) {
+        if let Err(error) = self.key().await.and(self.place().await) {
+            tracing::warn!(%error, "backups on this node will fail");
+        }
+    }
+
+    async fn place(&self) -> Result<Place, String> {
+        let to = self.config.to.clone();
+        detached(move || Place::open(&to).map_err(|error| format!("backup.to: {error}"))).await
+    }
+
+    async fn key(&self) -> Result<Option<Arc<Key>>, String> {
+        let file = self.config.key_file.clone();
+        if file == Path::new("") {
+            return Ok(None);
+        }
+        let key = detached(move || read_key(&file)).await;
+        key.map(Some)
+            .map_err(|why| format!("backup.key_file: {why}"))
+    }
+
+    async fn list(&self) -> Result<(Place, Inventory), String> {
+        let place = self.place().await?;
+        let inventory = place.list().await.map_err(|error| error.to_string())?;
+        Ok((place, inventory))
+    }
+
+    /// Waits until this node is the leader, or until it is not.
+    async fn until_leader(&self, router: &Router, node: NodeId, is_wanted: bool) {
+        loop {
+            if let Some(map) = router.map() {
+                self.cluster.get_or_init(|| map.cluster_id().to_string());
+                if (router.placement_facts().leader == u64::from(node.0)) == is_wanted {
+                    return;
+                }
+            }
+            sleep(LEADER_CHECK_EVERY).await;
+        }
+    }
+
+    async fn follow(&self, source: &Here, node: NodeId) {
+        loop {
+            self.resign();
+            self.until_leader(&source.1, node, true).await;
+            gauge!(SUCCESS).set(unix_ms() as f64 / 1000.0);
+            let mut term = Term::default();
+            let mut deposed = pin!(self.until_leader(&source.1, node, false));
+            loop {
+                let mut attempt = pin!(self.attempt(source, &mut term));
+                let pause = tokio::select! {
+                    pause = &mut attempt => pause,
+                    () = &mut deposed => {
+                        // The backup under way is completed: an abandoned claim would delay the next leader.
+                        self.resign();
+                        attempt.await;
+                        break;
+                    }
+                };
+                if timeout(pause, &mut deposed).await.is_ok() {
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Leaves the reports on backups to the leader.
+    fn resign(&self) {
+        gauge!(SUCCESS).set(0.0);
+        self.failure.send_replace(None);
+    }
+
+    fn fail(&self, error: String) {
+        counter!(FAILURES).increment(1);
+        tracing::warn!(%error, place = self.config.to, "backup failed");
+        self.failure.send_replace(Some(error));
+    }
+
+    /// Makes a backup if one is due, and returns the time until the next attempt.
+    async fn attempt(&self, source: &Here, term: &mut Term) -> Duration {
+        let done = AssertUnwindSafe(self.back_up(source, term)).catch_unwind();
+        let panicked = |_| Err("the backup panicked: see the log of the node".to_owned());
+        match done.await.unwrap_or_else(panicked) {
+            Ok(Some(pause)) => {
+                self.failure.send_replace(None);
+                pause
+            }
+            Ok(None) => BUSY_RETRY_AFTER,
+            Err(error) => {
+                self.fail(error);
+                FAILURE_RETRY_AFTER
+            }
+        }
+    }
+
+    /// Reports a step that takes too long, but keeps waiting for it: a new attempt would only block another thread.
+    async fn monitored<T>(&self, step: impl Future<Output = T>) -> T {
+        let mut step = pin!(step);
+        match timeout(LIST_TIMEOUT, &mut step).await {
+            Ok(done) => done,
+            Err(_) => {
+                self.fail(NO_RESPONSE.to_owned());
+                step.await
+            }
+        }
+    }
+
+    /// Returns the time until the next backup is due; `None` while another writer holds the destination.
+    async fn back_up(&self, source: &Here, term: &mut Term) -> Result<Option<Duration>, String> {
+        let started = Instant::now();
+        let key = self.monitored(self.key()).await?;
+        let (place, inventory) = self.monitored(self.list()).await?;
+        let (own, now_ms) = (
+            inventory.of(self.cluster.get().map_or("", String::as_str)),
+            unix_ms(),
+        );
+        // A backup from the future must not postpone the next one until the clock has caught up.
+        let age = |time_ms: u64| Duration::from_millis(now_ms.abs_diff(time_ms));
+        let is_first = !std::mem::replace(&mut term.has_listed, true);
+        if let Some(last) = own.last().filter(|_| !term.has_started) {
+            if is_first {
+                gauge!(SUCCESS).set(last.time_ms.min(now_ms) as f64 / 1000.0);
+            }
+            if let Some(rest) = self.interval().checked_sub(age(last.time_ms)) {
+                return Ok(Some(rest));
+            }
+        }
+        let has_others = !inventory.backups().is_empty() || !inventory.unreadable().is_empty();
+        if own.is_empty() && has_others && source.is_empty().await? {
+            tracing::warn!(
+                place = self.config.to,
+                "backup skipped: this cluster is empty and the destination contains backups of another cluster; `caucus restore` restores them"
+            );
+            return Ok(Some(self.interval()));
+        }
+        term.has_started = true;
+        let full = own.iter().rfind(|backup| backup.kind == Kind::Full);
+        let full_every = Duration::from_secs(self.config.full_every_hours * 3600);
+        let wish = Wish {
+            full: full.is_none_or(|full| age(full.time_ms) >= full_every),
+            key,
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            now_ms: unix_ms,
+        };
+        let made = match caucus_backup::create(&place, source, &wish).await {
+            Err(Error::UnderWay { .. }) => return Ok(None),
+            made => made.map_err(|error| error.to_string())?,
+        };
+        for warning in &made.warnings {
+            tracing::warn!(place = self.config.to, "{warning}");
+        }
+        let parts = made.backups.iter().flat_map(|backup| &backup.parts);
+        counter!(WRITTEN).increment(parts.map(|part| part.bytes).sum());
+        gauge!(SUCCESS).set(now_ms as f64 / 1000.0);
+        if self.config.keep_days > 0 {
+            let before = now_ms.saturating_sub(self.config.keep_days * 86_400_000);
+            for old in caucus_backup::expired(own, before) {
+                let removed = place.remove(&old.id).await;
+                removed.map_err(|error| format!("an expired backup cannot be deleted: {error}"))?;
+            }
+        }
+        Ok(Some(self.interval().saturating_sub(started.elapsed())))
+    }
+}
+
+/// Runs blocking work on a thread of its own. The runtime waits for its blocking pool when the node stops, and a hung file server
+/// would keep it waiting.
+async fn detached<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    let (sender, receiver) = oneshot::channel();
+    let thread = std::thread::Builder::new().name("backup".to_owned());
+    let spawned = thread.spawn(move || _ = sender.send(work()));
+    spawned.map_err(|error| format!("cannot start a thread: {error}"))?;
+    let panicked = |_| Err("a thread panicked: see the log of the node".to_owned());
+    receiver.await.unwrap_or_else(panicked)
+}
+
+/// The cluster of this node.
+struct Here(Frontend, Router);
+
+impl Here {
+    async fn is_empty(&self) -> Result<bool, String> {
+        let first = Listing {
+            limit: 1,
+            keys_only: true,
+            ..Listing::default()
+        };
+        let deadline = Instant::now() + self.0.options().timeout;
+        let page = self.1.list(&first, Revision(0), deadline).await;
+        Ok(page.map_err(|error| error.to_string())?.items.is_empty())
+    }
+}
+
+impl Source for Here {
+    fn read(&self, ask: Ask) -> BoxFuture<'_, Result<Contents, Refused>> {
+        async move {
+            let wanted = Wanted {
+                revision: ask.revision.map(Revision),
+                after: ask.after.map(Revision),
+                from: ask.from,
+            };
+            let deadline = Instant::now() + self.0.options().timeout;
+            let refused = |problem: Problem| match problem.code() {
+                Code::Compacted => Refused::Compacted,
+                _ => Refused::Other(problem.to_string()),
+            };
+            let map = self.1.map();
+            let (revision, entries) = self.0.contents(wanted, deadline).await.map_err(refused)?;
+            Ok(Contents {
+                cluster: map.map_or_else(String::new, |map| map.cluster_id().to_string()),
+                revision: revision.0,
+                entries: Box::pin(entries.map(Ok::<Bytes, String>)),
+            })
+        }
+        .boxed()
+    }
+}

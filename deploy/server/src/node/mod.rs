@@ -1,0 +1,480 @@
+//! A node's process: its data directory, its two ports, its metrics, and the node itself
+//! ([`caucus_node`]) with the roles of its configuration.
+//!
+//! Order at start: data directory, ports, engine, registration, roles. The end is the reverse.
+
+mod audit;
+mod backups;
+mod encrypted;
+mod facts;
+mod leaving;
+mod porter;
+mod probes;
+mod storage;
+pub(crate) mod supervisor;
+mod telemetry;
+mod traces;
+mod traffic;
+mod zookeeper;
+
+use std::net::SocketAddr;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::Duration;
+
+use caucus_cli::clock::unix_ms;
+use caucus_engine::Engine;
+use caucus_frontend::Frontend;
+use caucus_frontend::access::{Audit, Roster};
+use caucus_frontend::etcd::EtcdOptions;
+use caucus_frontend::http::{Here, HttpOptions, MetricsText, serve};
+use caucus_frontend::recipes::services;
+use caucus_node::{Node, Parts, Roles, Serving, Settings, Surroundings};
+use caucus_peer::TcpNet;
+use caucus_placement::{Bootstrap, Voter};
+use caucus_raft::Host;
+use caucus_ring::NodeId;
+use caucus_router::{Retention, RouterOptions};
+use caucus_tls::{Acceptor, Door};
+use futures::future::OptionFuture;
+use tokio::net::TcpListener;
+use tokio::task::{JoinError, JoinHandle};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use self::leaving::Stop;
+
+use self::backups::Schedule;
+use self::facts::Facts;
+use self::porter::{Closed, Porter};
+use self::probes::ProbePort;
+use self::telemetry::{Telemetry, Watched};
+use crate::config::{Checked, PeerTls, Role};
+use crate::identity::{self, DataDir};
+use crate::listen::{self, listen};
+
+/// Between two looks whether something has failed.
+const FAILURE_LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Clients that come while a node starts wait for it; after so long they are told, and so are probes.
+const START_PATIENCE: Duration = Duration::from_secs(3);
+/// After the data directory couldn't be written.
+const LEVEL_AGAIN_AFTER: Duration = Duration::from_secs(10);
+/// A node that takes longer to stop is left to the system.
+const STOP_MAX: Duration = Duration::from_secs(60);
+
+/// A reason for a node to end, or not to start.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NodeError {
+    /// Its data directory can't be used.
+    #[error(transparent)]
+    DataDir(#[from] identity::Error),
+    /// One of its ports can't be had.
+    #[error(transparent)]
+    Listen(#[from] listen::Error),
+    /// A file for TLS can't be used.
+    #[error("tls: {0}")]
+    Tls(#[from] caucus_tls::Error),
+    /// The file that says who did what can't be written.
+    #[error("audit.file: {}: {error}", file.display())]
+    Audit {
+        /// As configured.
+        file: std::path::PathBuf,
+        /// The system's words.
+        error: std::io::Error,
+    },
+    /// There can be no backups where they are to go.
+    #[error("{0}")]
+    Backup(String),
+    /// Its storage can't be opened.
+    #[error("cannot open the storage: {0}")]
+    Storage(#[from] caucus_engine::Error),
+    /// The node itself.
+    #[error(transparent)]
+    Node(#[from] caucus_node::Error),
+    /// Its storage has failed: another start may help.
+    #[error("the node has failed, and is to be started again: {0}")]
+    Failed(String),
+    /// No metrics recorder, or a fail point that isn't there.
+    #[error("cannot start: {0}")]
+    System(String),
+}
+
+impl NodeError {
+    /// Whether the operator has to change something before another start can succeed.
+    pub(crate) fn is_setup(&self) -> bool {
+        match self {
+            NodeError::DataDir(error) => error.is_setup(),
+            NodeError::Listen(error) => error.is_setup(),
+            NodeError::Tls(_)
+            | NodeError::Audit { .. }
+            | NodeError::Backup(_)
+            | NodeError::Node(caucus_node::Error::Refused(_)) => true,
+            NodeError::Storage(error) => matches!(error, caucus_engine::Error::Format { .. }),
+            NodeError::Node(_) | NodeError::Failed(_) | NodeError::System(_) => false,
+        }
+    }
+}
+
+/// Runs the node until it is told to stop.
+pub(crate) async fn run(config: Checked, stop: Stop) -> Result<(), NodeError> {
+    let shutdown = stop.now.clone();
+    // A node that doesn't serve yet has nothing to hand over.
+    let unserved = stop.clone().stop_when_left();
+    let mut data_dir = DataDir::open(&config)?;
+    let client_port = listen("listen.client", config.listen.client).await?;
+    let peer_port = listen("listen.peer", config.listen.peer).await?;
+    let (door, peers_door, audit, schedule, zookeeper) = doors(&config).await?;
+    let doors = [door.acceptor().cloned(), peers_door.clone()];
+    let telemetry = telemetry::install(unix_ms(), doors).map_err(NodeError::System)?;
+    let probes = ProbePort::open(&config, telemetry.text(None), &shutdown).await?;
+    let has_started = shutdown.child_token();
+    let client_port = tokio::spawn(hold_port(
+        client_port,
+        telemetry.text(None),
+        door.clone(),
+        has_started.clone(),
+    ));
+    let engine = storage::open(&config, &data_dir)?;
+    let bind = Some(config.listen.peer.ip()).filter(|ip| !ip.is_unspecified());
+    let node = Node::start(Parts {
+        settings: settings(&config, data_dir.node().or_else(|| config.node_id())),
+        engine: engine.clone(),
+        marks: storage::marks(&config),
+        cluster_id: data_dir.cluster_id().map(Into::into),
+        storage_id: data_dir.storage_id().into(),
+        net: encrypted::net(&config.tls, TcpNet { bind })?,
+        listener: encrypted::listener(&config.tls, peers_door, peer_port),
+        surroundings: surroundings(schedule.as_ref()),
+        shutdown: shutdown.clone(),
+    })
+    .await?;
+    let failure = watch_for_failure(node.host().clone(), engine.clone(), shutdown.clone());
+    let joined = tokio::select! {
+        joined = node.register() => Some(joined?),
+        () = shutdown.cancelled() => None,
+    };
+    let mut serving = None;
+    if let Some((number, cluster_id)) = joined {
+        let number = NonZeroU32::new(number.0).expect("a node has a number");
+        data_dir.remember(number, &cluster_id)?;
+        let number = NodeId(number.get());
+        #[cfg(feature = "planted")]
+        caucus_planted::arm_from_environment(number.0).map_err(NodeError::System)?;
+        let roles = node.serve(number)?;
+        let watched = Watched {
+            host: node.host().clone(),
+            engine,
+        };
+        let here = here(&config, number, &telemetry, (watched, &schedule));
+        probes.started(&roles.router, &here.metrics_text);
+        has_started.cancel();
+        let system = |error: JoinError| NodeError::System(error.to_string());
+        let ports = (client_port.await.map_err(system)?, door, audit, zookeeper);
+        unserved.abort();
+        let closing = shutdown.child_token();
+        tokio::join!(
+            take_clients(&config, &roles, ports, here, &closing),
+            back_up(schedule, &roles, number, &closing),
+            stop.leave_in_order(&node, &roles.router, &closing),
+            supervisor::tell_when_ready(&roles.router, &closing),
+            keep_level(&mut data_dir, &roles, &closing),
+        );
+        serving = Some(roles);
+    }
+    shutdown.cancel();
+    wait_for_stop(node.stop(serving), failure).await
+}
+
+/// A failure that caused the stop takes precedence over a stop that hangs.
+async fn wait_for_stop(
+    stop: impl Future<Output = ()>,
+    failure: JoinHandle<Option<String>>,
+) -> Result<(), NodeError> {
+    let stopped = tokio::time::timeout(STOP_MAX, stop).await;
+    match failure.await {
+        Ok(Some(why)) => Err(NodeError::Failed(why)),
+        Ok(None) | Err(_) => stopped.map_err(|_| NodeError::System("it does not stop".to_owned())),
+    }
+}
+
+/// Has the cluster save itself, as long as this node is the one that does it.
+async fn back_up(
+    schedule: Option<Schedule>,
+    roles: &Serving,
+    node: NodeId,
+    shutdown: &CancellationToken,
+) {
+    if let Some(schedule) = schedule {
+        let frontend = Frontend::new(roles.router.clone(), roles.roster.clone(), None);
+        schedule
+            .run(frontend.as_system(), &roles.router, node, shutdown)
+            .await;
+    }
+}
+
+/// The ways in: for clients, and for other nodes if they speak TLS; where it is written down who did what, and where backups go.
+async fn doors(config: &Checked) -> Result<Doors, NodeError> {
+    let audit = audit::Log::open(&config.audit.file).map_err(|error| NodeError::Audit {
+        file: config.audit.file.clone(),
+        error,
+    })?;
+    let schedule = Schedule::open(&config.backup).map_err(NodeError::Backup)?;
+    let peers = encrypted::acceptor(&config.tls)?;
+    let door = door(config)?;
+    let zookeeper = zookeeper::Port::open(config, &door).await?;
+    Ok((door, peers, audit, schedule, zookeeper))
+}
+
+/// Where clients come, and where it is written down what they do.
+type Ports = (
+    TcpListener,
+    Door,
+    Option<(Audit, audit::Log)>,
+    Option<zookeeper::Port>,
+);
+
+type Doors = (
+    Door,
+    Option<Arc<Acceptor>>,
+    Option<(Audit, audit::Log)>,
+    Option<Schedule>,
+    Option<zookeeper::Port>,
+);
+
+fn door(config: &Checked) -> Result<Door, caucus_tls::Error> {
+    let address = config.listen.client;
+    Ok(match config.tls.for_clients() {
+        Some(files) => Door::tls(Acceptor::open(files)?),
+        None => {
+            if !address.ip().is_loopback() {
+                tracing::warn!(%address, "clients are served without TLS: whoever reaches this port can read and write all keys");
+            }
+            Door::default()
+        }
+    })
+}
+
+/// What the client port knows of its node.
+fn here(
+    config: &Checked,
+    number: NodeId,
+    telemetry: &Telemetry,
+    (watched, schedule): (Watched, &Option<Schedule>),
+) -> Here {
+    Here {
+        node: Arc::new(Facts::new(
+            number,
+            watched.engine.clone(),
+            config.node.data_dir.clone(),
+        )),
+        metrics_text: telemetry.text(Some(watched)),
+        traces: traces::traces(config, number),
+        backups: schedule.as_ref().map(Schedule::told),
+    }
+}
+
+/// Notes the cluster's format level in the data directory whenever it rises, until the shutdown.
+async fn keep_level(data_dir: &mut DataDir, roles: &Serving, shutdown: &CancellationToken) {
+    let follow = async {
+        loop {
+            let level = roles.level_above(data_dir.level()).await;
+            if let Err(error) = data_dir.raise(level) {
+                tracing::warn!(%error, "the format level cannot be noted");
+                tokio::time::sleep(LEVEL_AGAIN_AFTER).await;
+            }
+        }
+    };
+    shutdown.run_until_cancelled(follow).await;
+}
+
+/// Stops the node when its storage has failed: nothing in the process can mend that, and whoever supervises it starts it
+/// again. Why it did so; `None`: it was stopped for another reason.
+fn watch_for_failure(
+    host: Arc<Host>,
+    engine: Arc<dyn Engine>,
+    shutdown: CancellationToken,
+) -> JoinHandle<Option<String>> {
+    tokio::spawn(async move {
+        let mut tick = tokio::time::interval(FAILURE_LOOK_EVERY);
+        loop {
+            tokio::select! {
+                () = shutdown.cancelled() => return None,
+                _ = tick.tick() => {}
+            }
+            let poisoned = engine.stats().poisoned.map(|error| error.to_string());
+            if let Some(why) = poisoned.or_else(|| host.failure()) {
+                tracing::error!(why, "the node stops");
+                shutdown.cancel();
+                return Some(why);
+            }
+        }
+    })
+}
+
+/// Keeps the client port until the node has started; if that takes long, whoever comes is told.
+async fn hold_port(
+    client_port: TcpListener,
+    metrics_text: MetricsText,
+    door: Door,
+    has_started: CancellationToken,
+) -> TcpListener {
+    let patience = tokio::time::timeout(START_PATIENCE, has_started.cancelled());
+    if patience.await.is_ok() {
+        return client_port;
+    }
+    let porter = Porter {
+        closed: Closed::Starting,
+        metrics_text,
+        door,
+    };
+    porter.attend(client_port, has_started).await
+}
+
+/// Says that anybody may come, if that is so, as soon as it is known.
+async fn tell_of_strangers(address: SocketAddr, roster: Roster) {
+    if address.ip().is_loopback() {
+        return;
+    }
+    while !roster.refresh(Instant::now() + FAILURE_LOOK_EVERY).await {
+        sleep(FAILURE_LOOK_EVERY).await;
+    }
+    let known = roster.now().clone();
+    if !known.is_some_and(|known| known.accounts().is_on()) {
+        tracing::warn!(%address, "rights aren't checked: whoever reaches this port may do everything");
+    }
+}
+
+/// Serves the client port until the shutdown: the API if the node is a router, else only what machines look at.
+async fn take_clients(
+    config: &Checked,
+    roles: &Serving,
+    (client_port, door, audit, zookeeper): Ports,
+    here: Here,
+    shutdown: &CancellationToken,
+) {
+    let router = roles.router.clone();
+    if !config.has(Role::Router) {
+        let porter = Porter {
+            closed: Closed::NoRouter(router),
+            metrics_text: here.metrics_text,
+            door,
+        };
+        porter.attend(client_port, shutdown.clone()).await;
+        return;
+    }
+    let (audit, log) = audit.unzip();
+    let sampler = tokio::spawn(router.clone().sample_revisions());
+    let frontend = Frontend::new(router, roles.roster.clone(), audit);
+    let checks = tokio::spawn(services::check::run(
+        frontend.clone(),
+        &config.services.check_networks,
+        shutdown.clone(),
+    ));
+    let strangers = tell_of_strangers(config.listen.client, roles.roster.clone());
+    let strangers = tokio::spawn(strangers);
+    let number = here.node.node();
+    let trees = zookeeper.map(|port| port.serve(frontend.clone(), number, shutdown.clone()));
+    let trees = tokio::spawn(OptionFuture::from(trees));
+    let options = HttpOptions {
+        connections_max: config.http.connections_max,
+        header_read_timeout: Duration::from_millis(config.http.header_timeout_ms),
+        body_timeout: Duration::from_millis(config.http.body_timeout_ms),
+        shutdown_grace: config.shutdown_timeout(),
+        origins: config.http.origins.clone(),
+        door,
+        etcd: EtcdOptions {
+            txn_operations_max: config.etcd.txn_operations_max,
+            watch_progress_interval: Duration::from_millis(config.etcd.watch_progress_interval_ms),
+            speak_tls: (
+                config.tls.is_for_clients(),
+                matches!(config.tls.peers, PeerTls::Use | PeerTls::Only),
+            ),
+        },
+        ..HttpOptions::default()
+    };
+    serve(client_port, frontend, options, here, shutdown.clone()).await;
+    strangers.abort();
+    sampler.abort();
+    for ended in [checks.await, trees.await.map(|_| ())] {
+        if let Err(error) = ended {
+            tracing::warn!(%error, "something did not end cleanly");
+        }
+    }
+    if let Some(log) = log {
+        log.end().await;
+    }
+}
+
+fn settings(config: &Checked, node: Option<NonZeroU32>) -> Settings {
+    let members = config.cluster.initial_placement.iter();
+    let voter = |member: &crate::config::PlacementMember| Voter {
+        replica: u64::from(member.id),
+        node: member.id,
+        peer_addr: member.peer.clone(),
+    };
+    Settings {
+        cluster_name: config.cluster.name.clone(),
+        node,
+        rejoin_after_data_loss: config.cluster.rejoin_after_data_loss,
+        roles: Roles {
+            shard: config.has(Role::Shard),
+            router: config.has(Role::Router),
+            placement: config.has(Role::Placement),
+        },
+        peer_addr: config.advertise_peer(),
+        client_addr: config.advertise_client(),
+        zone: config.node.zone.clone(),
+        voters: members.map(voter).collect(),
+        seeds: config.placement_addresses(),
+        bootstrap: Bootstrap {
+            vnodes: config.cluster.vnodes,
+            groups: config.groups(),
+            replication: config.cluster.replication,
+            initial_nodes: config.cluster.initial_nodes,
+            created_at_ms: unix_ms(),
+        },
+        raft: storage::raft_options(config),
+        shard: caucus_shard::Options {
+            idempotency_window: Duration::from_secs(config.idempotency.window_seconds),
+            idempotency_keys_max: config.idempotency.keys_max,
+            move_bytes_per_second: config.balance.bytes_per_second,
+            scan_cores: (config.node.threads_wanted() / 2) as u32,
+            ..caucus_shard::Options::default()
+        },
+        router: RouterOptions {
+            timeout: config.request_timeout(),
+            unix_ms,
+            ..RouterOptions::default()
+        },
+        keeps: Retention {
+            revisions: config.history.keep_revisions,
+            age: Duration::from_secs(config.history.keep_seconds),
+        },
+        liveness: config.balance.liveness(),
+        limits: config.balance.limits(),
+    }
+}
+
+fn surroundings(schedule: Option<&Schedule>) -> Surroundings {
+    let failure = schedule.map(Schedule::failure);
+    Surroundings {
+        random: Arc::new(fill_random),
+        on_stats: Arc::new(telemetry::gauge),
+        on_health: Arc::new(telemetry::health::record),
+        backup_failure: Arc::new(move || failure.as_ref()?.borrow().clone()),
+    }
+}
+
+/// The clock on the wall.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "this is where time comes in from outside"
+)]
+fn fill_random(bytes: &mut [u8]) -> Result<(), String> {
+    let flags = rustix::rand::GetRandomFlags::empty();
+    match rustix::rand::getrandom(&mut *bytes, flags) {
+        Ok(drawn) if drawn == bytes.len() => Ok(()),
+        Ok(_) => Err("too few random bytes".to_owned()),
+        Err(error) => Err(error.to_string()),
+    }
+}

@@ -1,0 +1,222 @@
+//! Numbers that are looked up when somebody asks: of this process, and of the node under etcd's names.
+
+use std::fmt::{Display, Write as _};
+use std::sync::Arc;
+
+use caucus_cli::clock::unix_ms;
+use caucus_engine::keys::{kind_range, state_kind};
+use caucus_engine::{Engine, Space, Stats};
+use caucus_raft::{Group, Host};
+use caucus_ring::GroupId;
+use caucus_shard::state::live_value_bytes;
+use rustix::process::{Resource, getrlimit};
+use rustix::time::{ClockId, clock_gettime};
+
+use crate::node::facts::database;
+
+/// The parts of a node that tell of themselves once it has opened its storage.
+#[derive(Clone)]
+pub(in crate::node) struct Watched {
+    pub(in crate::node) host: Arc<Host>,
+    pub(in crate::node) engine: Arc<dyn Engine>,
+}
+
+caucus_metrics::table! {
+    /// Estimate of the data files' bytes that hold current keys and values
+    LIVE = describe_gauge "caucus_engine_live_bytes" in Bytes;
+    /// Estimate of the data files' bytes that hold replaced and deleted values, and their index by revision
+    HISTORY = describe_gauge "caucus_engine_history_bytes" in Bytes;
+    /// Clock of the machine, in seconds of Unix time
+    CLOCK = describe_gauge "caucus_node_time_seconds" in Seconds;
+    /// CPU time on all cores
+    CPU = describe_counter "process_cpu_seconds_total" in Seconds;
+    /// Start of the process, in seconds of Unix time
+    STARTED = describe_gauge "process_start_time_seconds" in Seconds;
+    /// Memory in use
+    RESIDENT = describe_gauge "process_resident_memory_bytes" in Bytes;
+    /// Addresses in use
+    VIRTUAL = describe_gauge "process_virtual_memory_bytes" in Bytes;
+    /// Open files and connections
+    OPEN_FILES = describe_gauge "process_open_fds" in Count;
+    /// Files that may be open
+    MAX_FILES = describe_gauge "process_max_fds" in Count;
+    /// Whether each group that has a replica here has a leader that a quorum follows
+    HAS_LEADER = describe_gauge "etcd_server_has_leader" in Count;
+    /// Whether this node leads the placement group
+    IS_LEADER = describe_gauge "etcd_server_is_leader" in Count;
+    /// Leaders that have come, of the group here that has seen most
+    LEADER_CHANGES = describe_counter "etcd_server_leader_changes_seen_total" in Count;
+    /// Entries committed in the groups that have a replica here; it falls when a replica leaves
+    COMMITTED = describe_gauge "etcd_server_proposals_committed_total" in Count;
+    /// Entries applied by the replicas here; it falls when a replica leaves
+    APPLIED = describe_gauge "etcd_server_proposals_applied_total" in Count;
+    /// Entries that wait to be committed in the groups led here
+    PENDING = describe_gauge "etcd_server_proposals_pending" in Count;
+    /// Proposals refused or lost here
+    FAILED = describe_counter "etcd_server_proposals_failed_total" in Count;
+    /// Data files and write-ahead log
+    SIZE = describe_gauge "etcd_mvcc_db_total_size_in_bytes" in Bytes;
+    /// Data files
+    SIZE_IN_USE = describe_gauge "etcd_mvcc_db_total_size_in_use_in_bytes" in Bytes;
+    /// Size from which on writes are refused, as the disk is now
+    QUOTA = describe_gauge "etcd_server_quota_backend_bytes" in Bytes;
+}
+
+/// Text in Prometheus's format.
+#[derive(Default)]
+pub(super) struct Page(pub(super) String);
+
+impl Page {
+    /// Adds a metric of the table above.
+    fn add(&mut self, name: &str, value: impl Display) {
+        let Some(metric) = METRICS.iter().find(|metric| metric.name == name) else {
+            return;
+        };
+        let (kind, meaning) = (metric.kind.under(name), metric.meaning);
+        // Writing to memory doesn't fail.
+        let _ = writeln!(
+            self.0,
+            "# HELP {name} {meaning}\n# TYPE {name} {kind}\n{name} {value}"
+        );
+    }
+
+    /// The process, as Prometheus's own libraries tell it. What the system doesn't say is left out.
+    pub(super) fn process(&mut self, started_at: f64) {
+        self.add(CLOCK, unix_ms() as f64 / 1000.0);
+        let cpu = clock_gettime(ClockId::ProcessCPUTime);
+        self.add(CPU, cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9);
+        self.add(STARTED, started_at);
+        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+        for (name, field) in [(RESIDENT, "VmRSS:"), (VIRTUAL, "VmSize:")] {
+            if let Some(kib) = kib_of(&status, field) {
+                self.add(name, kib * 1024);
+            }
+        }
+        if let Ok(files) = std::fs::read_dir("/proc/self/fd") {
+            // One of them is this directory.
+            self.add(OPEN_FILES, files.count().saturating_sub(1));
+        }
+        if let Some(files) = getrlimit(Resource::Nofile).current {
+            self.add(MAX_FILES, files);
+        }
+    }
+
+    /// The node as etcd would tell it. `counted`: what the recorder says.
+    pub(super) fn node(&mut self, watched: &Watched, counted: &str) {
+        let groups = watched.host.groups();
+        if !groups.is_empty() {
+            self.leaders(&watched.host, &groups);
+            self.proposals(&groups);
+            self.data_sizes(&*watched.engine, &groups);
+            self.add(FAILED, failed_proposals(counted));
+        }
+        self.database(&watched.engine.stats());
+    }
+
+    fn leaders(&mut self, host: &Host, groups: &[Group]) {
+        let led = groups.iter().all(|group| host.contact(group).has_leader);
+        self.add(HAS_LEADER, u8::from(led));
+        let leads = |group: &Group| group.id() == GroupId::PLACEMENT.0 && group.leadership().here;
+        self.add(IS_LEADER, u8::from(groups.iter().any(leads)));
+        let changes = groups.iter().map(Group::leader_changes).max();
+        self.add(LEADER_CHANGES, changes.unwrap_or(0));
+    }
+
+    fn proposals(&mut self, groups: &[Group]) {
+        let (mut committed, mut applied, mut pending) = (0, 0, 0);
+        for group in groups {
+            let progress = group.progress();
+            committed += progress.committed;
+            applied += progress.applied;
+            if group.leadership().here {
+                pending += progress.last.saturating_sub(progress.committed);
+            }
+        }
+        self.add(COMMITTED, committed);
+        self.add(APPLIED, applied);
+        self.add(PENDING, pending);
+    }
+
+    /// The engine estimates the sizes from the indexes of its tables, and reads no data.
+    fn data_sizes(&mut self, engine: &dyn Engine, groups: &[Group]) {
+        let is_data = |group: &&Group| group.id() != GroupId::PLACEMENT.0;
+        let storages = || groups.iter().filter(is_data).map(|g| g.view().storage());
+        let bytes = |kind: u8| -> u64 {
+            let ranges = storages().map(|storage| kind_range(storage, kind));
+            engine
+                .sizes(Space::State, &ranges.collect::<Vec<_>>())
+                .iter()
+                .sum()
+        };
+        // Current and past values share their files, so the states' own counts divide them.
+        let values = bytes(state_kind::VALUE) + engine.stats().blob_bytes;
+        let live = storages().filter_map(|storage| live_value_bytes(engine, storage).ok());
+        let live_values = live.sum::<u64>().min(values);
+        self.add(LIVE, bytes(state_kind::CURRENT) + live_values);
+        let records = bytes(state_kind::HISTORY) + bytes(state_kind::CHANGES);
+        self.add(HISTORY, records + values - live_values);
+    }
+
+    fn database(&mut self, stats: &Stats) {
+        let database = database(stats);
+        self.add(SIZE, database.bytes);
+        self.add(SIZE_IN_USE, database.data_bytes);
+        // Without a reserve writes are refused by nobody but the disk.
+        if stats.reserve_bytes > 0 {
+            let room = stats.free_bytes.saturating_sub(stats.reserve_bytes);
+            self.add(QUOTA, database.bytes + room);
+        }
+    }
+}
+
+/// All results of `caucus_raft_proposals_total` but the good one.
+fn failed_proposals(counted: &str) -> u64 {
+    let results = counted.lines().filter_map(|line| {
+        let result = line.strip_prefix("caucus_raft_proposals_total{result=\"")?;
+        let (result, count) = result.split_once("\"} ")?;
+        (result != "applied").then(|| count.parse::<u64>().ok())?
+    });
+    results.sum()
+}
+
+/// A field of `/proc/self/status`, in KiB.
+fn kib_of(status: &str, field: &str) -> Option<u64> {
+    let rest = status.lines().find_map(|line| line.strip_prefix(field))?;
+    rest.trim().strip_suffix("kB")?.trim().parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn proposals_that_were_not_applied_have_failed() {
+        let counted = "# TYPE caucus_raft_proposals_total counter\n\
+                       caucus_raft_proposals_total{result=\"applied\"} 90\n\
+                       caucus_raft_proposals_total{result=\"refused\"} 2\n\
+                       caucus_raft_proposals_total{result=\"unknown\"} 1\n";
+        assert_eq!(failed_proposals(counted), 3);
+    }
+
+    #[test]
+    fn the_process_tells_of_itself() {
+        let mut page = Page::default();
+        page.process(1.5);
+        for name in [
+            "caucus_node_time_seconds",
+            "process_cpu_seconds_total",
+            "process_start_time_seconds",
+            "process_resident_memory_bytes",
+            "process_virtual_memory_bytes",
+            "process_open_fds",
+            "process_max_fds",
+        ] {
+            let value = page
+                .0
+                .lines()
+                .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+            let value: f64 = value.expect(name).parse().expect("a number");
+            assert!(value > 0.0, "{name} {value}");
+        }
+    }
+}
