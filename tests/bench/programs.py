@@ -37,7 +37,7 @@ def etcd() -> pathlib.Path:
 
 def debian_etcd() -> pathlib.Path:
     """The etcd of the distribution, installed as the tests do."""
-    run(["bash", "-c", ". deploy/local/.setup && caucus_install_etcd"], ROOT, dict(os.environ))
+    run(["bash", "-c", ". deploy/local/lib/setup.sh && caucus_install_etcd"], ROOT, dict(os.environ))
     found = shutil.which("etcd")
     if not found:
         raise Missing("there is no package of etcd")
@@ -58,10 +58,10 @@ def zookeeper() -> pathlib.Path:
 
 def caucus() -> pathlib.Path:
     """The binary as it is shipped. That takes long, so it tells how far it is."""
-    script = ROOT / "deploy/local/.shipped"
+    script = ROOT / "deploy/local/lib/build-shipped.sh"
     built = subprocess.run([script], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True, check=False)
     if built.returncode:
-        raise Missing(f"`deploy/local/.shipped` ended with {built.returncode}")
+        raise Missing(f"`deploy/local/lib/build-shipped.sh` ended with {built.returncode}")
     return pathlib.Path(built.stdout.strip())
 
 

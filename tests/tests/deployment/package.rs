@@ -49,7 +49,7 @@ impl Machine {
         let slim = dir.join("caucus");
         let mut strip = Command::new("strip");
         finish(strip.arg("-o").args([&slim, &shipped()])).succeeds();
-        let mut assemble = Command::new(deployed("local/.assemble"));
+        let mut assemble = Command::new(deployed("local/lib/assemble.sh"));
         // The form of what is shipped takes most of a minute.
         assemble.env("DPKG_DEB_COMPRESSOR_TYPE", "none");
         finish(assemble.args([slim.as_path(), dir])).succeeds();

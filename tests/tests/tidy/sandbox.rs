@@ -90,7 +90,7 @@ impl Sandbox {
         prepare(script, &self.path(path), &[body]);
     }
 
-    /// Runs shell commands in the home directory. `ROCKSDB_LIB_DIR` is set, so `.setup` does not compile RocksDB.
+    /// Runs shell commands in the home directory. `ROCKSDB_LIB_DIR` is set, so `setup.sh` does not compile RocksDB.
     pub(crate) fn run(&self, commands: &str) -> Run {
         std::fs::write(self.path("calls"), "").expect("the sandbox is writable");
         let done = Command::new(self.path("bin/bash"))

@@ -56,7 +56,7 @@ fn ci_machine() -> Sandbox {
 }
 
 fn setup(sandbox: &Sandbox, commands: &str) -> Run {
-    sandbox.run(&format!(". deploy/local/.setup; {commands}"))
+    sandbox.run(&format!(". deploy/local/lib/setup.sh; {commands}"))
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn setup_installs_go_only_if_it_is_missing_or_too_old() {
 #[test]
 fn shipped_builds_compile_rocksdb_with_hardware_crc32c() {
     const FLAGS: &str = "-msse4.2 -mpclmul";
-    const BUILD: &str = "unset ROCKSDB_LIB_DIR; deploy/local/.shipped --quick";
+    const BUILD: &str = "unset ROCKSDB_LIB_DIR; deploy/local/lib/build-shipped.sh --quick";
     const CARGO: &str = r#"
     case $1 in
     metadata) printf '"manifest_path":"%s/Cargo.toml",' "$HOME/librocksdb-sys" "$HOME/lz4-sys" ;;
@@ -193,7 +193,7 @@ fn shipped_builds_compile_rocksdb_with_hardware_crc32c() {
     esac"#;
     let read = |path| fs::read_to_string(sources::root().join(path)).expect(path);
     assert!(read("deploy/docker/Dockerfile").contains("deploy/local/package "));
-    assert!(read("deploy/local/package").contains("deploy/local/.shipped "));
+    assert!(read("deploy/local/package").contains("deploy/local/lib/build-shipped.sh "));
 
     let sandbox = Sandbox::new();
     sandbox.command("cargo", CARGO);
@@ -206,7 +206,7 @@ fn shipped_builds_compile_rocksdb_with_hardware_crc32c() {
     };
     write("rocksdb_lib_sources.txt", "util/crc32c.cc\n");
 
-    let script = read("deploy/local/.rocksdb");
+    let script = read("deploy/local/lib/rocksdb.sh");
     let known = script.lines().find_map(|line| line.strip_prefix("known="));
     let known = known.expect("the script names the crate's version");
     write("Cargo.toml", &format!("version = \"{known}\"\n"));
@@ -235,5 +235,8 @@ fn debug_assertions_are_enabled_in_every_crate_that_has_one() {
             disabled.push(format!("{name}: {}", source.path));
         }
     }
-    assert_none("deploy/local/.setup disables assertions in", &disabled);
+    assert_none(
+        "deploy/local/lib/setup.sh disables assertions in",
+        &disabled,
+    );
 }

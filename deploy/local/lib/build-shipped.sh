@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# .shipped [--quick]: builds the program that is shipped, and prints where it is.
+# build-shipped.sh [--quick]: builds the program that is shipped, and prints where it is.
 #
 # The compiler is told which code runs (profile-guided optimization): the program is built to count that, a cluster of it gets
 # the load of `tests/bench/compare`, and it is built again for what was counted. `--quick` builds it once, without that.
 set -euo pipefail
-. "$(dirname "${BASH_SOURCE[0]}")/.setup"
+. "$(dirname "${BASH_SOURCE[0]}")/setup.sh"
 
 say() { echo "shipped: $*" >&2; }
 # Named as a target, the machine's own compiles build scripts without these flags.

@@ -1,7 +1,7 @@
 # Sourced by `run`, `test` and `.ci/run`: makes a fresh Debian able to build, with as little as that needs.
 # Leaves the working directory at the top of the repository.
 
-cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
 if ! command -v cargo >/dev/null && [ -r "${CARGO_HOME:-$HOME/.cargo}/env" ]; then
     . "${CARGO_HOME:-$HOME/.cargo}/env"
@@ -211,18 +211,20 @@ fi
 
 # Most of an hour is saved by it. Cargo alone, without this file, compiles RocksDB the slow way.
 caucus_config=.cargo/config.toml
-caucus_mark='# Written by deploy/local/.setup, so that cargo by itself takes the same RocksDB.'
+caucus_mark='# Written by deploy/local/lib/setup.sh, so that cargo by itself takes the same RocksDB.'
+# Existing checkouts have a marker with this script's former path.
+caucus_old_mark=${caucus_mark/lib\/setup.sh/.setup}
 if [ -z "${ROCKSDB_LIB_DIR:-}" ]; then
-    if caucus_rocksdb=$(deploy/local/.rocksdb); then
+    if caucus_rocksdb=$(deploy/local/lib/rocksdb.sh); then
         export ROCKSDB_LIB_DIR=$caucus_rocksdb ROCKSDB_STATIC=1
-        if [ ! -e $caucus_config ] || grep -qxF "$caucus_mark" $caucus_config; then
+        if [ ! -e $caucus_config ] || grep -qxF -e "$caucus_mark" -e "$caucus_old_mark" $caucus_config; then
             mkdir -p .cargo
             printf '%s\n[env]\nROCKSDB_LIB_DIR = "%s"\nROCKSDB_STATIC = "1"\n' \
                 "$caucus_mark" "$ROCKSDB_LIB_DIR" >$caucus_config
         fi
     else
         echo "RocksDB is compiled as its crate does it, which takes most of an hour on two cores" >&2
-        # Hardware CRC32C, as in .rocksdb.
+        # Hardware CRC32C, as in rocksdb.sh.
         export CXXFLAGS_x86_64_unknown_linux_gnu='-msse4.2 -mpclmul'
     fi
 fi

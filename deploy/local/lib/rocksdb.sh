@@ -26,7 +26,7 @@ crate=$(source_of librocksdb-sys)
 lz4=$(source_of lz4-sys)
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$crate/Cargo.toml" | head -n 1)
 if [ "$version" != "$known" ]; then
-    say "version $version is new to deploy/local/.rocksdb: compare its flags with $crate/build.rs"
+    say "version $version is new to deploy/local/lib/rocksdb.sh: compare its flags with $crate/build.rs"
     exit 1
 fi
 

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# .assemble BINARY DIR: puts the binary and all that goes with it into DIR, as an archive and as a package of Debian.
+# assemble.sh BINARY DIR: puts the binary and all that goes with it into DIR, as an archive and as a package of Debian.
 #
 # `dpkg-deb` is on every Debian, and there is little to say to it. What builds packages from cargo's manifest would want the
 # man pages and the completions, which the binary writes, before it builds the binary.
 set -euo pipefail
 binary=$(realpath "$1") out=$(realpath "$2")
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 umask 022
 work=$(mktemp -d)
