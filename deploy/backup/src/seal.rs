@@ -6,8 +6,9 @@ use std::sync::Arc;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::digest::{Context, SHA256};
 use aws_lc_rs::{constant_time, hmac, rand};
+use data_encoding::HEXLOWER;
 
-use crate::manifest::{hex, sha256};
+use crate::manifest::sha256;
 use crate::{Error, Manifest};
 
 /// A shorter text could be guessed.
@@ -62,7 +63,7 @@ impl Key {
 
     /// The HMAC-SHA-256 of a text, in hexadecimal digits.
     pub(crate) fn mac(&self, text: &str) -> String {
-        hex(hmac::sign(&self.mac, text.as_bytes()).as_ref())
+        HEXLOWER.encode(hmac::sign(&self.mac, text.as_bytes()).as_ref())
     }
 
     pub(crate) fn verifies(&self, text: &str, mac: &str) -> bool {

@@ -14,6 +14,7 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
 use caucus_ring::LEVEL;
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use serde::{Deserialize, Serialize};
 
 use crate::config::{Checked, Engine};
@@ -194,7 +195,7 @@ impl DataDir {
 
     /// Keeps what the cluster answered to the registration; an error if something else is kept already.
     pub(crate) fn remember(&mut self, node: NonZeroU32, cluster_id: &[u8]) -> Result<(), Error> {
-        let cluster_id = to_hex(cluster_id);
+        let cluster_id = HEXLOWER.encode(cluster_id);
         let has_registered = self.identity.cluster_id.is_some();
         let registered = self.identity.node.filter(|_| has_registered);
         if let Some(found) = registered.filter(|found| *found != node) {
@@ -365,23 +366,13 @@ fn draw() -> io::Result<String> {
     let drawn = rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())?;
     // The kernel gives requests of up to 256 bytes in one piece.
     match drawn == bytes.len() {
-        true => Ok(to_hex(&bytes)),
+        true => Ok(HEXLOWER.encode(&bytes)),
         false => Err(io::ErrorKind::UnexpectedEof.into()),
     }
 }
 
-fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 fn from_hex(text: &str) -> Option<Vec<u8>> {
-    if !text.len().is_multiple_of(2) || !text.is_ascii() {
-        return None;
-    }
-    let pairs = (0..text.len()).step_by(2);
-    pairs
-        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).ok())
-        .collect()
+    HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use serde::{Deserialize, Serialize};
 
 macro_rules! number {
@@ -101,7 +102,7 @@ impl ClusterId {
 
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        HEXLOWER.encode_write(&self.0, f)
     }
 }
 
@@ -115,12 +116,11 @@ impl FromStr for ClusterId {
     type Err = InvalidClusterId;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        // `from_str_radix` would also take a sign.
-        let digits_only = text.len() == 32 && text.bytes().all(|b| b.is_ascii_hexdigit());
-        match u128::from_str_radix(text, 16) {
-            Ok(number) if digits_only => Ok(ClusterId(number.to_be_bytes())),
-            Ok(_) | Err(_) => Err(InvalidClusterId(text.to_owned())),
-        }
+        let bytes = HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok();
+        let bytes = bytes.and_then(|bytes| bytes.try_into().ok());
+        bytes
+            .map(ClusterId)
+            .ok_or_else(|| InvalidClusterId(text.to_owned()))
     }
 }
 

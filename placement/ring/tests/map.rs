@@ -138,11 +138,7 @@ fn refuses_what_does_not_fit() {
 #[test]
 fn bytes_are_frozen() {
     let map = ClusterMap::new(content()).unwrap();
-    let hex: String = map
-        .encode()
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let hex = data_encoding::HEXLOWER.encode(&map.encode());
     assert_eq!(
         hex,
         "08051210abababababababababababababababab180120042a0d080312090a032f612f10011801\

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use caucus_ring::{ClusterId, GroupId, Node, Replica, VnodeSet};
+use data_encoding::HEXLOWER;
 
 /// The identity of a data directory, drawn at random when it is created. A node id
 /// on another directory is another machine in disguise: it has lost its votes.
@@ -11,7 +12,7 @@ pub struct StorageUuid(pub [u8; 16]);
 
 impl fmt::Display for StorageUuid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        HEXLOWER.encode_write(&self.0, f)
     }
 }
 

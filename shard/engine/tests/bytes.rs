@@ -7,7 +7,7 @@ use caucus_engine::record::{self, Record, RecordError, chain, decode_record, enc
 use proptest::prelude::*;
 
 fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    data_encoding::HEXLOWER.encode(bytes)
 }
 
 fn range(range: std::ops::Range<Bytes>) -> String {

@@ -4,9 +4,15 @@
 //! are there. Answers in a benchmark nearly always fit one read.
 
 use std::borrow::Cow;
+use std::mem::MaybeUninit;
+
+use httparse::{EMPTY_HEADER, ParserConfig, Status};
 
 /// Longer heads are taken for nonsense.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
+
+/// The maximum number of header fields, and of trailer fields.
+const HEADERS_MAX: usize = 64;
 
 /// The contents of the buffer.
 #[derive(Debug, PartialEq, Eq)]
@@ -34,16 +40,32 @@ pub(super) struct Response<'a> {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Malformed(pub(super) &'static str);
 
+impl From<httparse::Error> for Malformed {
+    fn from(error: httparse::Error) -> Self {
+        match error {
+            httparse::Error::Version | httparse::Error::Status => {
+                Malformed("not an HTTP/1.1 status line")
+            }
+            httparse::Error::TooManyHeaders => Malformed("too many headers"),
+            _ => Malformed("invalid header"),
+        }
+    }
+}
+
 /// Reads the response at the start of the buffer.
 pub(super) fn parse(buffer: &[u8]) -> Result<Parsed<'_>, Malformed> {
-    let Some(head_end) = find(buffer, b"\r\n\r\n") else {
+    let mut headers = [const { MaybeUninit::uninit() }; HEADERS_MAX];
+    let mut head = httparse::Response::new(&mut []);
+    let parsed =
+        ParserConfig::default().parse_response_with_uninit_headers(&mut head, buffer, &mut headers);
+    let Status::Complete(head_bytes) = parsed? else {
         return match buffer.len() > HEAD_BYTES_MAX {
             true => Err(Malformed("the head doesn't end")),
             false => Ok(Parsed::Partial),
         };
     };
-    let head = parse_head(&buffer[..head_end])?;
-    let rest = &buffer[head_end + 4..];
+    let head = parse_head(&head)?;
+    let rest = &buffer[head_bytes..];
     let body = match head.framing {
         Framing::Length(length) => rest.get(..length).map(|body| (Cow::Borrowed(body), length)),
         Framing::Chunked => parse_chunks(rest)?.map(|(body, length)| (Cow::Owned(body), length)),
@@ -53,7 +75,7 @@ pub(super) fn parse(buffer: &[u8]) -> Result<Parsed<'_>, Malformed> {
         Some((body, length)) => Parsed::Complete(Response {
             status: head.status,
             body,
-            consumed: head_end + 4 + length,
+            consumed: head_bytes + length,
             closes: head.closes,
         }),
     })
@@ -70,20 +92,16 @@ enum Framing {
     Chunked,
 }
 
-fn parse_head(head: &[u8]) -> Result<Head, Malformed> {
-    let mut lines = head
-        .split(|&byte| byte == b'\n')
-        .map(|line| line.trim_ascii_end());
-    let status = parse_status(lines.next().unwrap_or_default())?;
+fn parse_head(head: &httparse::Response<'_, '_>) -> Result<Head, Malformed> {
+    let (Some(1), Some(status)) = (head.version, head.code) else {
+        return Err(httparse::Error::Version.into());
+    };
     let mut framing = None;
     let mut closes = false;
-    for line in lines {
-        let Some(colon) = line.iter().position(|&byte| byte == b':') else {
-            return Err(Malformed("a header without a colon"));
-        };
-        let (name, value) = (&line[..colon], line[colon + 1..].trim_ascii());
+    for header in head.headers.iter() {
+        let (name, value) = (header.name.as_bytes(), header.value);
         if name.eq_ignore_ascii_case(b"content-length") {
-            let length = parse_number(value, 10).ok_or(Malformed("bad content-length"))?;
+            let length = parse_number(value).ok_or(Malformed("bad content-length"))?;
             framing = framing.or(Some(Framing::Length(length)));
         } else if name.eq_ignore_ascii_case(b"transfer-encoding") {
             match value.eq_ignore_ascii_case(b"chunked") {
@@ -107,33 +125,25 @@ fn parse_head(head: &[u8]) -> Result<Head, Malformed> {
     })
 }
 
-/// `HTTP/1.1 200 OK`
-fn parse_status(line: &[u8]) -> Result<u16, Malformed> {
-    let digits = line
-        .strip_prefix(b"HTTP/1.1 ")
-        .and_then(|rest| rest.get(..3));
-    let status = digits.and_then(|digits| parse_number(digits, 10));
-    let status = status.and_then(|status| u16::try_from(status).ok());
-    status.ok_or(Malformed("not an HTTP/1.1 status line"))
-}
-
 /// The joined chunks and the bytes that they took with their frames; `None` if some are missing.
 fn parse_chunks(buffer: &[u8]) -> Result<Option<(Vec<u8>, usize)>, Malformed> {
     let mut body = Vec::new();
     let mut position = 0;
     loop {
-        let Some(line_length) = find(&buffer[position..], b"\r\n") else {
+        let line = httparse::parse_chunk_size(&buffer[position..]);
+        let Status::Complete((line_bytes, size)) = line.map_err(|_| Malformed("bad chunk size"))?
+        else {
             return Ok(None);
         };
-        let line = &buffer[position..position + line_length];
-        let size = line.split(|&byte| byte == b';').next().unwrap_or_default();
-        let size = parse_number(size.trim_ascii(), 16).ok_or(Malformed("bad chunk size"))?;
-        let start = position + line_length + 2;
+        let start = position + line_bytes;
         if size == 0 {
-            let trailers = parse_trailers(&buffer[start..]);
+            let trailers = parse_trailers(&buffer[start..])?;
             return Ok(trailers.map(|length| (body, start + length)));
         }
-        let end = start.checked_add(size).ok_or(Malformed("bad chunk size"))?;
+        let end = usize::try_from(size)
+            .ok()
+            .and_then(|size| start.checked_add(size));
+        let end = end.ok_or(Malformed("bad chunk size"))?;
         match buffer
             .get(end..)
             .map(|rest| (rest.len() >= 2, rest.starts_with(b"\r\n")))
@@ -148,25 +158,21 @@ fn parse_chunks(buffer: &[u8]) -> Result<Option<(Vec<u8>, usize)>, Malformed> {
 }
 
 /// Bytes up to the empty line behind the last chunk.
-fn parse_trailers(buffer: &[u8]) -> Option<usize> {
-    match buffer.starts_with(b"\r\n") {
-        true => Some(2),
-        false => find(buffer, b"\r\n\r\n").map(|end| end + 4),
-    }
+fn parse_trailers(buffer: &[u8]) -> Result<Option<usize>, Malformed> {
+    Ok(
+        match httparse::parse_headers(buffer, &mut [EMPTY_HEADER; HEADERS_MAX])? {
+            Status::Complete((length, _)) => Some(length),
+            Status::Partial => None,
+        },
+    )
 }
 
-fn parse_number(digits: &[u8], radix: u32) -> Option<usize> {
+fn parse_number(digits: &[u8]) -> Option<usize> {
     // The standard library would take a sign.
     let digits = std::str::from_utf8(digits)
         .ok()
         .filter(|digits| !digits.starts_with('+'))?;
-    usize::from_str_radix(digits, radix).ok()
-}
-
-fn find(haystack: &[u8], needle: &[u8]) -> Option<usize> {
-    haystack
-        .windows(needle.len())
-        .position(|window| window == needle)
+    digits.parse().ok()
 }
 
 #[cfg(test)]
@@ -243,5 +249,7 @@ mod tests {
             assert!(parse(case).is_err(), "{}", String::from_utf8_lossy(case));
         }
         assert!(parse(&[b'x'; HEAD_BYTES_MAX + 1]).is_err());
+        let endless = format!("HTTP/1.1 200 OK\r\nX: {}", "x".repeat(HEAD_BYTES_MAX));
+        assert!(parse(endless.as_bytes()).is_err());
     }
 }

@@ -3,7 +3,6 @@
 //! Reads are what ZooKeeper gives by default: from the server that holds the session, perhaps
 //! stale. Sessions send no pings; under load they never are silent.
 
-mod jute;
 mod session;
 
 pub(super) use session::Session;

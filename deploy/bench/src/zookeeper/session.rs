@@ -1,9 +1,11 @@
 //! One session on one connection.
 
+use bytes::{Buf, Bytes, BytesMut};
+use caucus_zookeeper::jute::{Input, Jute, frame};
+use caucus_zookeeper::{self as wire, Acl, Code, ConnectRequest, ConnectResponse, ReplyHeader};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::jute::{self, ReplyHeader, code, mode};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::keyspace::Pair;
@@ -13,15 +15,26 @@ use crate::workload::Request;
 /// Longer than any pause between two phases.
 const SESSION_TIMEOUT_MS: i32 = 30_000;
 
+/// The free space in the buffer before each read.
+const READ_BYTES_MIN: usize = 4096;
+
+/// All rights for everybody, as `OPEN_ACL_UNSAFE` has it.
+const PERMISSIONS_ALL: i32 = 31;
+
+/// Overwrites whatever version is there.
+const ANY_VERSION: i32 = -1;
+
+const PERSISTENT: i32 = 0;
+/// It goes with its session, and has a number after its name.
+const EPHEMERAL_SEQUENTIAL: i32 = 3;
+
 /// A session of one client, opened anew when its connection breaks.
 pub(crate) struct Session {
     address: String,
     stream: Option<TcpStream>,
     xid: i32,
     outgoing: Vec<u8>,
-    incoming: Vec<u8>,
-    /// Of the last reply.
-    body: Vec<u8>,
+    incoming: BytesMut,
     /// The node of its lock has been made.
     has_directory: bool,
 }
@@ -33,8 +46,7 @@ impl Connection for Session {
             stream: None,
             xid: 0,
             outgoing: Vec::new(),
-            incoming: Vec::new(),
-            body: Vec::new(),
+            incoming: BytesMut::new(),
             has_directory: false,
         };
         session.connect().await?;
@@ -46,16 +58,9 @@ impl Connection for Session {
     }
 
     async fn execute(&mut self, request: &Request<'_>) -> Result<(), Failure> {
-        let xid = self.next_xid();
-        let value_size = match request {
-            Request::Put(pair) => {
-                jute::set_data(&mut self.outgoing, xid, pair.key, pair.value.as_bytes());
-                0
-            }
-            Request::Get(pair) => {
-                jute::get_data(&mut self.outgoing, xid, pair.key);
-                pair.value.len()
-            }
+        let (request, value_size) = match request {
+            Request::Put(pair) => (set_data(pair.key, pair.value.as_bytes()), 0),
+            Request::Get(pair) => (wire::Request::GetData(read(pair.key)), pair.value.len()),
             // Refused with the options: `multi` is one operation, and no batch.
             Request::Lock(number) => return self.lock(*number).await,
             Request::Batch(_) | Request::Publish(..) => {
@@ -65,21 +70,15 @@ impl Connection for Session {
                 return Err(Failure::Refused("these are for gRPC only".to_owned()));
             }
         };
-        match self.call(xid).await? {
-            Reply {
-                error: code::OK,
-                body_bytes,
-            } if body_bytes > value_size => Ok(()),
-            Reply {
-                error: code::OK, ..
-            } => Err(Failure::Refused("an empty node".to_owned())),
-            Reply { error, .. } => Err(Failure::Refused(format!("ZooKeeper error {error}"))),
+        match self.call(&request).await?.succeeded()? {
+            body if body.len() > value_size => Ok(()),
+            _ => Err(Failure::Refused("an empty node".to_owned())),
         }
     }
 
     async fn preload(&mut self, pair: Pair<'_>) -> Result<(), Failure> {
         match self.create(pair.key, pair.value.as_bytes()).await? {
-            code::NO_NODE => {
+            error if error == Code::NoNode.number() => {
                 let slashes = pair.key.match_indices('/').skip(1);
                 for (end, _) in slashes {
                     self.create(&pair.key[..end], b"").await?;
@@ -92,10 +91,8 @@ impl Connection for Session {
     }
 
     async fn close(&mut self) {
-        let xid = self.next_xid();
-        jute::close_session(&mut self.outgoing, xid);
         // The answers are in; what becomes of the session doesn't matter any more.
-        let _ = self.call(xid).await;
+        let _ = self.call(&wire::Request::Close).await;
         self.stream = None;
     }
 }
@@ -103,32 +100,36 @@ impl Connection for Session {
 /// The parts of a reply that are read.
 struct Reply {
     error: i32,
-    body_bytes: usize,
+    body: Bytes,
+}
+
+impl Reply {
+    /// Returns the body, unless the server refused the request.
+    fn succeeded(self) -> Result<Bytes, Failure> {
+        match self.error {
+            error if error == Code::Ok.number() => Ok(self.body),
+            error => Err(Failure::Refused(format!("ZooKeeper error {error}"))),
+        }
+    }
 }
 
 impl Session {
     async fn connect(&mut self) -> Result<(), Failure> {
         let mut stream = TcpStream::connect(&self.address).await?;
         stream.set_nodelay(true)?;
-        let mut greeting = Vec::new();
-        jute::connect(&mut greeting, SESSION_TIMEOUT_MS);
-        stream.write_all(&greeting).await?;
+        stream.write_all(&greeting()).await?;
         self.incoming.clear();
         self.stream = Some(stream);
-        let payload_bytes = self.receive().await?;
-        // Protocol version, then the granted timeout: zero is a refused session.
-        let timeout_ms = jute::int_at(&self.incoming, 4 + 4).unwrap_or(0);
-        self.incoming.drain(..4 + payload_bytes);
-        match timeout_ms {
+        let response = ConnectResponse::read(&mut Input::new(self.receive().await?));
+        // A granted timeout of zero means that the server refused the session.
+        match response.map_or(0, |response| response.timeout_ms) {
             0 => Err(Failure::Broken("the session was refused".to_owned())),
             _ => Ok(()),
         }
     }
 
     async fn create(&mut self, path: &str, value: &[u8]) -> Result<i32, Failure> {
-        let xid = self.next_xid();
-        jute::create(&mut self.outgoing, xid, path, value, mode::PERSISTENT);
-        Ok(self.call(xid).await?.error)
+        Ok(self.call(&create(path, value, PERSISTENT)).await?.error)
     }
 
     /// The recipe: a numbered node under the lock's; whoever has the lowest number holds it.
@@ -138,22 +139,20 @@ impl Session {
             let error = self.create(&directory, b"").await?;
             created(&directory, error)?;
         }
-        let xid = self.next_xid();
-        let prefix = format!("{directory}/l-");
-        let mode = mode::EPHEMERAL_SEQUENTIAL;
-        jute::create(&mut self.outgoing, xid, &prefix, b"", mode);
-        done(self.call(xid).await?.error)?;
-        let path = jute::text(&self.body).ok_or_else(|| nonsense("no name"))?;
-        let xid = self.next_xid();
-        jute::get_children(&mut self.outgoing, xid, &directory);
-        done(self.call(xid).await?.error)?;
+        let request = create(&format!("{directory}/l-"), b"", EPHEMERAL_SEQUENTIAL);
+        let body = self.call(&request).await?.succeeded()?;
+        let path = String::read(&mut Input::new(body)).map_err(|_| nonsense("no name"))?;
+        let request = wire::Request::GetChildren(read(&directory));
+        let body = self.call(&request).await?.succeeded()?;
         // Nobody else wants it: the only child is this client's.
-        if jute::int_at(&self.body, 0) != Some(1) {
+        if i32::read(&mut Input::new(body)) != Ok(1) {
             return Err(nonsense("somebody else wants the lock"));
         }
-        let xid = self.next_xid();
-        jute::delete(&mut self.outgoing, xid, &path);
-        done(self.call(xid).await?.error)
+        let request = wire::Request::Delete(wire::Versioned {
+            path,
+            version: ANY_VERSION,
+        });
+        self.call(&request).await?.succeeded().map(drop)
     }
 
     fn next_xid(&mut self) -> i32 {
@@ -162,8 +161,10 @@ impl Session {
         self.xid
     }
 
-    /// Sends the prepared frame and reads its reply.
-    async fn call(&mut self, xid: i32) -> Result<Reply, Failure> {
+    /// Sends a request and reads its reply.
+    async fn call(&mut self, request: &wire::Request) -> Result<Reply, Failure> {
+        let xid = self.next_xid();
+        encode(&mut self.outgoing, xid, request);
         let reply = self.exchange(xid).await;
         if matches!(reply, Err(Failure::Broken(_))) {
             self.stream = None;
@@ -179,8 +180,7 @@ impl Session {
             return Err(Failure::Broken("not connected".to_owned()));
         };
         stream.write_all(&self.outgoing).await?;
-        let payload_bytes = self.receive().await?;
-        let Some((header, body)) = ReplyHeader::split(&self.incoming[4..4 + payload_bytes]) else {
+        let Some((header, body)) = split_reply(self.receive().await?) else {
             return Err(Failure::Broken("a reply without a header".to_owned()));
         };
         if header.xid != xid {
@@ -189,25 +189,27 @@ impl Session {
                 header.xid
             )));
         }
-        let reply = Reply {
+        Ok(Reply {
             error: header.error,
-            body_bytes: body.len(),
-        };
-        self.body.clear();
-        self.body.extend_from_slice(body);
-        self.incoming.drain(..4 + payload_bytes);
-        Ok(reply)
+            body,
+        })
     }
 
-    /// Reads until a whole frame is at the start of the buffer; gives the length of its payload.
-    async fn receive(&mut self) -> Result<usize, Failure> {
+    /// Reads until a whole frame is at the start of the buffer; removes it and returns its payload.
+    async fn receive(&mut self) -> Result<Bytes, Failure> {
         let Some(stream) = &mut self.stream else {
             return Err(Failure::Broken("not connected".to_owned()));
         };
         loop {
-            if let Some(payload) = jute::payload(&self.incoming) {
-                return Ok(payload.len());
+            let length = self
+                .incoming
+                .get(..4)
+                .map(|mut bytes| bytes.get_u32() as usize);
+            if let Some(length) = length.filter(|length| self.incoming.len() - 4 >= *length) {
+                self.incoming.advance(4);
+                return Ok(self.incoming.split_to(length).freeze());
             }
+            self.incoming.reserve(READ_BYTES_MIN);
             if stream.read_buf(&mut self.incoming).await? == 0 {
                 return Err(Failure::Broken(
                     "the server closed the connection".to_owned(),
@@ -217,10 +219,65 @@ impl Session {
     }
 }
 
-fn done(error: i32) -> Result<(), Failure> {
-    match error {
-        code::OK => Ok(()),
-        error => Err(Failure::Refused(format!("ZooKeeper error {error}"))),
+/// The first frame of a connection.
+fn greeting() -> Vec<u8> {
+    let request = ConnectRequest {
+        timeout_ms: SESSION_TIMEOUT_MS,
+        password: Some(Bytes::from_static(&[0; 16])),
+        ..ConnectRequest::default()
+    };
+    let read_only = false;
+    let mut out = Vec::new();
+    frame(&mut out, |out| {
+        request.write(out);
+        read_only.write(out);
+    });
+    out
+}
+
+/// Replaces the contents of `out` with the frame of a request.
+fn encode(out: &mut Vec<u8>, xid: i32, request: &wire::Request) {
+    out.clear();
+    frame(out, |out| {
+        xid.write(out);
+        request.kind().write(out);
+        request.write(out);
+    });
+}
+
+/// Splits the payload of a reply into its header and its body.
+fn split_reply(payload: Bytes) -> Option<(ReplyHeader, Bytes)> {
+    /// `xid`, `zxid` and `err`.
+    const HEADER_BYTES: usize = 16;
+    let header = ReplyHeader::read(&mut Input::new(payload.clone())).ok()?;
+    Some((header, payload.slice(HEADER_BYTES..)))
+}
+
+fn create(path: &str, value: &[u8], flags: i32) -> wire::Request {
+    wire::Request::Create(wire::Create {
+        path: path.to_owned(),
+        data: Some(Bytes::copy_from_slice(value)),
+        acl: vec![Acl {
+            permissions: PERMISSIONS_ALL,
+            scheme: "world".to_owned(),
+            id: "anyone".to_owned(),
+        }],
+        flags,
+    })
+}
+
+fn set_data(path: &str, value: &[u8]) -> wire::Request {
+    wire::Request::SetData(wire::SetData {
+        path: path.to_owned(),
+        data: Some(Bytes::copy_from_slice(value)),
+        version: ANY_VERSION,
+    })
+}
+
+fn read(path: &str) -> wire::Read {
+    wire::Read {
+        path: path.to_owned(),
+        watch: false,
     }
 }
 
@@ -229,10 +286,42 @@ fn nonsense(what: &str) -> Failure {
 }
 
 fn created(path: &str, error: i32) -> Result<(), Failure> {
-    match error {
-        code::OK | code::NODE_EXISTS => Ok(()),
-        error => Err(Failure::Refused(format!(
+    match Code::of(error) {
+        Some(Code::Ok | Code::NodeExists) => Ok(()),
+        _ => Err(Failure::Refused(format!(
             "cannot create {path}: ZooKeeper error {error}"
         ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_are_what_the_java_client_sends() {
+        let mut out = greeting();
+        assert_eq!(out.len(), 49);
+        assert_eq!(out[..4], [0, 0, 0, 45]);
+        encode(&mut out, 7, &wire::Request::GetData(read("/a")));
+        assert_eq!(out, b"\0\0\0\x0f\0\0\0\x07\0\0\0\x04\0\0\0\x02/a\0");
+        encode(&mut out, 7, &set_data("/a", b"v"));
+        let expected = b"\0\0\0\x17\0\0\0\x07\0\0\0\x05\0\0\0\x02/a\0\0\0\x01v\xff\xff\xff\xff";
+        assert_eq!(out, expected);
+        encode(&mut out, 1, &create("/a", b"", PERSISTENT));
+        let expected = b"\0\0\0\x31\0\0\0\x01\0\0\0\x01\0\0\0\x02/a\0\0\0\0\
+            \0\0\0\x01\0\0\0\x1f\0\0\0\x05world\0\0\0\x06anyone\0\0\0\0";
+        assert_eq!(out, expected);
+        encode(&mut out, 3, &wire::Request::Close);
+        assert_eq!(out, b"\0\0\0\x08\0\0\0\x03\xff\xff\xff\xf5");
+    }
+
+    #[test]
+    fn a_reply_begins_with_its_header() {
+        let payload = Bytes::from_static(b"\0\0\0\x05\0\0\0\0\0\0\0\x09\xff\xff\xff\x92rest");
+        let (header, rest) = split_reply(payload.clone()).expect("a header");
+        assert_eq!((header.xid, header.error), (5, Code::NodeExists.number()));
+        assert_eq!(rest, b"rest"[..]);
+        assert_eq!(split_reply(payload.slice(..15)), None);
     }
 }

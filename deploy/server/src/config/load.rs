@@ -270,29 +270,13 @@ fn read_value(text: &str, current: Option<&Value>) -> Value {
 
 fn hint<'a>(field: &str, known: impl Iterator<Item = &'a str>) -> String {
     let close = known
-        .map(|name| (distance(field, name), name))
+        .map(|name| (strsim::levenshtein(field, name), name))
         .filter(|(distance, name)| *distance <= name.len().div_ceil(3))
         .min();
     match close {
         Some((_, name)) => format!(" (did you mean `{name}`?)"),
         None => String::new(),
     }
-}
-
-/// Levenshtein's distance.
-fn distance(left: &str, right: &str) -> usize {
-    let right: Vec<char> = right.chars().collect();
-    let mut row: Vec<usize> = (0..=right.len()).collect();
-    for (i, a) in left.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, b) in right.iter().enumerate() {
-            let substituted = diagonal + usize::from(a != *b);
-            diagonal = row[j + 1];
-            row[j + 1] = substituted.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[right.len()]
 }
 
 fn syntax_message(error: &toml::de::Error, text: &str) -> String {

@@ -6,7 +6,7 @@ use caucus_ring::{GroupId, NodeId, PlannedMove, Revision, Roles, Rule, RuleEntry
 use super::*;
 
 fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    data_encoding::HEXLOWER.encode(bytes)
 }
 
 fn check(command: Command, expected: &str) {

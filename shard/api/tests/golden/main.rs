@@ -22,6 +22,7 @@ use caucus_api::{
     CommandBody, ConditionKind, Failure, LeaseStepKind, OutcomeKind, ReplyBody, RequestBody, TxnOp,
     WriteAction,
 };
+use data_encoding::HEXLOWER;
 use prost::Message;
 
 const REQUEST_ID: &str = "09080706050403020110ac0218f0a204";
@@ -59,14 +60,13 @@ const REPLIES: &str = "\
     060708090a0b0c0d0e0f";
 
 fn bytes(hex: &str) -> Vec<u8> {
-    let digits = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).expect("two digits");
-    (0..hex.len()).step_by(2).map(digits).collect()
+    HEXLOWER.decode(hex.as_bytes()).expect("hexadecimal")
 }
 
 #[track_caller]
 fn check<M: Message + Default + PartialEq + Debug>(message: M, hex: &str) {
     let written = message.encode_to_vec();
-    let text: String = written.iter().map(|byte| format!("{byte:02x}")).collect();
+    let text = HEXLOWER.encode(&written);
     assert_eq!(text, hex);
     assert_eq!(M::decode(&bytes(hex)[..]).expect("readable"), message);
 }

@@ -85,7 +85,7 @@ fn suggestion(name: &str, config: &Table) -> Option<String> {
         // The flag `--log` sets `log.filter`.
         *field == name
             || (name, &full[..]) == ("log", "log_filter")
-            || super::distance(name, full) <= 2
+            || strsim::levenshtein(name, full) <= 2
     });
     let (full, _) = close.next()?;
     Some(format!("{PREFIX}{}", full.to_ascii_uppercase()))
