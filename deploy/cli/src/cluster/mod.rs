@@ -97,6 +97,9 @@ pub enum Node {
         wait: bool,
     },
     /// Let a node that was drained have replicas again.
+    Undrain(Change),
+    // A clap alias would not appear as a command in the help, where the release compatibility check looks for it.
+    /// Alias of `undrain`.
     Add(Change),
     /// Forget a node that has no replicas.
     Remove {
@@ -245,7 +248,7 @@ pub(crate) async fn node(command: Node) -> Result<(), Fatal> {
             change.emptied().await?;
             change.make(Method::DELETE, "").await
         }
-        Node::Add(change) => change.make(Method::POST, "/add").await,
+        Node::Undrain(change) | Node::Add(change) => change.make(Method::POST, "/add").await,
         Node::Remove { change, dead, wait } => {
             let how = if dead { "?dead" } else { "" };
             change.make(Method::DELETE, how).await?;
