@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_raft::{Confirmed, Group};
-use caucus_ring::{ClusterId, LEVEL, NodeId, Replica, ReplicaId, ReplicaRole};
+use caucus_ring::{ClusterId, FormatLevel, NodeId, Replica, ReplicaId, ReplicaRole};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -166,7 +166,7 @@ pub(crate) fn decide(
         .nodes()
         .map(|record| health.levels.get(&record.node.id));
     let level = levels.map(|level| level.map_or(0, |level| *level)).min();
-    let level = level.map_or(0, |level| level.min(LEVEL));
+    let level = level.map_or(0, |level| level.min(FormatLevel::LATEST.number()));
     // A new cluster has no release to go back to.
     let is_settled = health.led_for >= RAISE_LEVEL_AFTER;
     if level > catalog.under_way().level && (is_settled || enough && !has_groups) {

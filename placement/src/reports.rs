@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use caucus_api::health::View;
 use caucus_api::placement::{About, HealthSummary, Leads, NodeSeen, Report, Reported};
-use caucus_ring::{GroupId, NodeId, Vnode};
+use caucus_ring::{FormatLevel, GroupId, NodeId, Vnode};
 use tokio::sync::Notify;
 
 use crate::catalog::Catalog;
@@ -205,7 +205,9 @@ impl Reports {
             }
             // A word from an earlier term may be that of another release.
             if let Some(about) = known.get(&id).filter(|_| liveness.has_heard(id)) {
-                health.levels.insert(id, about.level.max(1));
+                health
+                    .levels
+                    .insert(id, about.level.max(FormatLevel::Initial.number()));
             }
         }
         if let Some(map) = self.view.map() {

@@ -10,7 +10,7 @@ use caucus_api::placement::{
     Retire, RulesNews,
 };
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_ring::{Epoch, GroupId, GroupState, NodeId, Roles};
+use caucus_ring::{Epoch, FormatLevel, GroupId, GroupState, NodeId, Roles};
 use tokio::time::timeout;
 
 use crate::catalog::{Answer, Command, Refusal, RegisterNode, RetireGroup, StorageUuid};
@@ -93,7 +93,7 @@ fn registration(register: Register) -> Result<RegisterNode, Response> {
             shard: register.shard,
             placement: register.placement,
         },
-        level: register.level.max(1),
+        level: register.level.max(FormatLevel::Initial.number()),
     })
 }
 

@@ -9,7 +9,7 @@ use caucus_api::shard::Convert;
 use caucus_api::{CommandBody, Failure};
 use caucus_engine::{Engine, Space, SpaceState, keys};
 use caucus_raft::run_blocking;
-use caucus_ring::{ClusterMap, GroupId, SEPARATE_VALUES_LEVEL};
+use caucus_ring::{ClusterMap, FormatLevel, GroupId};
 use metrics::Gauge;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -40,7 +40,7 @@ impl Conversion {
             let now = *leadership.borrow_and_update();
             let is_due = self.maps.borrow_and_update().as_ref().is_some_and(|map| {
                 let known = map.group(GroupId(group));
-                map.under_way().level >= SEPARATE_VALUES_LEVEL
+                map.under_way().supports(FormatLevel::SeparateValues)
                     && known.is_some_and(|known| known.state.can_serve())
             });
             let mut pause = Duration::MAX;

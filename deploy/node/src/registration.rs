@@ -12,7 +12,7 @@ use caucus_client::{PlacementClient, PlacementError};
 use caucus_peer::Peers;
 use caucus_planted as planted;
 use caucus_raft::Host;
-use caucus_ring::{GroupId, LEVEL, NodeId};
+use caucus_ring::{FormatLevel, GroupId, NodeId};
 use tokio::time::{Instant, sleep};
 
 use crate::{Error, Settings};
@@ -51,7 +51,7 @@ impl Registration {
             shard: settings.roles.shard,
             router: settings.roles.router,
             placement: settings.roles.placement,
-            level: LEVEL,
+            level: FormatLevel::LATEST.number(),
         };
         let has_registered = !peers.cluster_id().is_empty();
         Registration {

@@ -11,7 +11,7 @@ use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::{PlacementClient, Roster};
 use caucus_engine::{Engine, SpaceState, Stats};
 use caucus_raft::{Group, Host};
-use caucus_ring::{LEVEL, NodeId};
+use caucus_ring::{FormatLevel, NodeId};
 use caucus_router::Router;
 use caucus_shard::Shard;
 use tokio::time::Instant;
@@ -118,7 +118,7 @@ impl Reporter {
             free_bytes: stats.free_bytes,
             leaving: self.leaving.is_cancelled(),
             replicas: groups.iter().map(replica).collect(),
-            level: LEVEL,
+            level: FormatLevel::LATEST.number(),
             low_space: stats.low_space,
             corruption: stats.corruption.clone().unwrap_or_default(),
             backup_failure: (self.surroundings.backup_failure)().unwrap_or_default(),

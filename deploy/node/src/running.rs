@@ -15,7 +15,7 @@ use caucus_engine::Engine;
 use caucus_peer::{Hello, Peers, PeersOptions, ServerOptions};
 use caucus_placement::Placement;
 use caucus_raft::{Host, HostError, HostParts};
-use caucus_ring::{ClusterMap, NodeId};
+use caucus_ring::{ClusterMap, FormatLevel, NodeId};
 use caucus_router::Router;
 use caucus_shard::{Server, Shard, ShardParts};
 use futures::future::BoxFuture;
@@ -71,8 +71,10 @@ impl Serving {
     /// Completes when the cluster's format level is above `level`, with that. Never, if the node has stopped.
     pub async fn level_above(&self, level: u32) -> u32 {
         let mut maps = self.maps.clone();
-        let now =
-            |map: &Option<Arc<ClusterMap>>| map.as_ref().map_or(1, |map| map.under_way().level);
+        let now = |map: &Option<Arc<ClusterMap>>| {
+            map.as_ref()
+                .map_or(FormatLevel::Initial.number(), |map| map.under_way().level)
+        };
         let above = maps.wait_for(|map| now(map) > level).await;
         let above = above.map(|map| now(&map));
         match above {

@@ -13,7 +13,7 @@ use std::io::{self, Write};
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
-use caucus_ring::LEVEL;
+use caucus_ring::FormatLevel;
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,7 @@ use crate::config::{Checked, Engine};
 
 /// The format of a new directory. It follows the cluster's format level, so that a release that can't read what is in it
 /// refuses it.
-const FIRST_FORMAT: u32 = 1;
+const FIRST_FORMAT: u32 = FormatLevel::Initial.number();
 const IDENTITY: &str = "IDENTITY";
 const LOCK: &str = "LOCK";
 const STORE: &str = "store";
@@ -53,7 +53,7 @@ pub(crate) enum Error {
     #[error("data directory {0} was made with another storage.engine")]
     OtherEngine(PathBuf),
     /// A newer release wrote it.
-    #[error("data directory {dir} has format {found}; this release reads up to {LEVEL}")]
+    #[error("data directory {dir} has format {found}; this release reads up to {}", FormatLevel::LATEST.number())]
     NewerFormat {
         /// The directory.
         dir: PathBuf,
@@ -269,7 +269,7 @@ fn read(dir: &Path) -> Result<Option<Identity>, Error> {
     };
     let Format { format } =
         serde_json::from_str(&text).map_err(|error| damaged(error.to_string()))?;
-    if format > LEVEL {
+    if format > FormatLevel::LATEST.number() {
         return Err(Error::NewerFormat {
             dir: dir.to_owned(),
             found: format,

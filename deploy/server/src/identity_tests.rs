@@ -1,5 +1,7 @@
 //! Data directories: the things that one refuses, and those that it keeps.
 
+use caucus_ring::FormatLevel;
+
 use super::*;
 use crate::config::Layers;
 
@@ -89,7 +91,7 @@ fn strangers_are_refused() {
     assert!(matches!(error, Error::OtherEngine(_)), "{error}");
 
     let identity = dir.path().join(IDENTITY);
-    let newer = LEVEL + 1;
+    let newer = FormatLevel::LATEST.number() + 1;
     let unheard_of = format!("{{\"format\": {newer}, \"layout\": \"unheard of\"}}");
     fs::write(&identity, unheard_of).unwrap();
     assert!(matches!(refused(&[]), Error::NewerFormat { found, .. } if found == newer));

@@ -25,6 +25,7 @@
 //! Deliberately absent: which vnode *should* be where (the planner of
 //! placement) and whether anyone is alive (liveness of placement).
 
+mod format_level;
 pub mod hash;
 mod ids;
 mod lease;
@@ -35,13 +36,13 @@ mod routing;
 mod rules;
 mod vnode_set;
 
+pub use format_level::{FormatLevel, PRIVILEGES_LEVEL};
 pub use ids::{ClusterId, Epoch, GroupId, InvalidClusterId, NodeId, ReplicaId, Revision, Vnode};
 pub use lease::{lease_key, parse_lease_key};
 pub use map::wire;
 pub use map::{
-    ClusterMap, DecodeError, Group, GroupState, LEVEL, MapContent, MapError, NextRules, Node,
-    PRIVILEGES_LEVEL, PlannedMove, Replica, ReplicaChange, ReplicaRole, Roles, RulesChange,
-    SEPARATE_VALUES_LEVEL, UnderWay, VnodeMove,
+    ClusterMap, DecodeError, Group, GroupState, MapContent, MapError, NextRules, Node, PlannedMove,
+    Replica, ReplicaChange, ReplicaRole, Roles, RulesChange, UnderWay, VnodeMove,
 };
 pub use range::route_range;
 pub use ring::{Ring, RingError, VNODES_DEFAULT, VNODES_MAX, VNODES_MIN};

@@ -1,7 +1,7 @@
 //! The one door.
 
 use caucus_accounts::RoleFormat;
-use caucus_ring::PRIVILEGES_LEVEL;
+use caucus_ring::FormatLevel;
 
 use super::change::{Change, Verdict};
 use super::state::Cluster;
@@ -81,8 +81,8 @@ impl Catalog {
     /// All nodes have to know that there are rights, or some would not check them.
     fn change_accounts(&mut self, change: caucus_accounts::Change) -> Verdict {
         let cluster = self.cluster.as_ref().ok_or(Refusal::NotInitialized)?;
-        level::needs(cluster, 3)?;
-        let format = match cluster.under_way.level >= PRIVILEGES_LEVEL {
+        level::needs(cluster, FormatLevel::Accounts)?;
+        let format = match cluster.under_way.supports(FormatLevel::Privileges) {
             true => RoleFormat::WithPrivileges,
             false => RoleFormat::Legacy,
         };

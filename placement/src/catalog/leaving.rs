@@ -1,6 +1,6 @@
 //! Nodes that leave the cluster.
 
-use caucus_ring::{Group, GroupId, NodeId, ReplicaRole};
+use caucus_ring::{FormatLevel, Group, GroupId, NodeId, ReplicaRole};
 
 use super::change::{Change, Verdict};
 use super::command::NodeChange;
@@ -8,7 +8,7 @@ use super::state::Cluster;
 use super::{Answer, Refusal, level};
 
 pub(super) fn change(cluster: &mut Cluster, node: NodeId, change: NodeChange) -> Verdict {
-    level::needs(cluster, 2)?;
+    level::needs(cluster, FormatLevel::Moves)?;
     if change == NodeChange::Remove && cluster.removed.contains(&node) {
         return Ok((Answer::Done, Change::Nothing));
     }

@@ -1,6 +1,6 @@
 //! The format level of the cluster.
 
-use caucus_ring::LEVEL;
+use caucus_ring::FormatLevel;
 
 use super::change::{Change, Verdict};
 use super::state::Cluster;
@@ -10,10 +10,10 @@ use super::{Answer, Refusal};
 /// what nodes say of it.
 pub(super) fn raise(cluster: &mut Cluster, to: u32) -> Verdict {
     // A replica that can't do it doesn't even know this command; it stops there.
-    if to > LEVEL {
+    if to > FormatLevel::LATEST.number() {
         return Err(Refusal::Level {
             needed: to,
-            level: LEVEL,
+            level: FormatLevel::LATEST.number(),
         });
     }
     let level = &mut cluster.under_way.level;
@@ -32,8 +32,8 @@ pub(super) fn needed(cluster: &Cluster, can: u32) -> Result<(), Refusal> {
 }
 
 /// Refuses what came with a later level.
-pub(super) fn needs(cluster: &Cluster, needed: u32) -> Result<(), Refusal> {
-    let level = cluster.under_way.level;
+pub(super) fn needs(cluster: &Cluster, needed: FormatLevel) -> Result<(), Refusal> {
+    let (needed, level) = (needed.number(), cluster.under_way.level);
     match level >= needed {
         true => Ok(()),
         false => Err(Refusal::Level { needed, level }),

@@ -9,7 +9,7 @@
 //! can. Whoever asks for a step twice, or too late, hears what became of the move. One that has to begin anew gets another
 //! number, so that a flip that is on its way can't come true later.
 
-use caucus_ring::{Epoch, GroupId, GroupState, PlannedMove, VnodeMove, VnodeSet};
+use caucus_ring::{Epoch, FormatLevel, GroupId, GroupState, PlannedMove, VnodeMove, VnodeSet};
 
 use super::change::{Change, Verdict, bounds};
 use super::command::{MoveStep, RetireGroup};
@@ -23,7 +23,7 @@ pub(super) fn begin(
     cluster: &mut Cluster,
     PlannedMove { from, to, vnodes }: PlannedMove,
 ) -> Verdict {
-    level::needs(cluster, 2)?;
+    level::needs(cluster, FormatLevel::Moves)?;
     for id in [from, to] {
         let group = cluster.groups.get(&id).ok_or(Refusal::UnknownGroup(id))?;
         if group.state != GroupState::Active {
@@ -110,7 +110,7 @@ fn own(cluster: &mut Cluster, group: GroupId, vnodes: &VnodeSet) {
 
 /// Takes all vnodes off a group, as others take them; or lets it have some again.
 pub(super) fn empty(cluster: &mut Cluster, group: GroupId, is_emptied: bool) -> Verdict {
-    level::needs(cluster, 2)?;
+    level::needs(cluster, FormatLevel::Moves)?;
     if is_emptied && is_retired(cluster, group) {
         return Ok((Answer::Done, Change::Nothing));
     }
@@ -132,7 +132,7 @@ pub(super) fn empty(cluster: &mut Cluster, group: GroupId, is_emptied: bool) -> 
 /// Lets a group go that was emptied. Whoever asks has seen that nothing is left in it, by the map of that epoch: none of its
 /// vnodes can have come back since.
 pub(super) fn retire(cluster: &mut Cluster, retire: RetireGroup, now: Epoch) -> Verdict {
-    level::needs(cluster, 2)?;
+    level::needs(cluster, FormatLevel::Moves)?;
     let RetireGroup { group, epoch } = retire;
     if is_retired(cluster, group) {
         return Ok((Answer::Done, Change::Nothing));
@@ -154,7 +154,7 @@ fn is_retired(cluster: &Cluster, group: GroupId) -> bool {
 }
 
 pub(super) fn pause(cluster: &mut Cluster, is_paused: bool) -> Verdict {
-    level::needs(cluster, 2)?;
+    level::needs(cluster, FormatLevel::Moves)?;
     let before = std::mem::replace(&mut cluster.under_way.is_paused, is_paused);
     Ok((Answer::Done, Change::of_map(before != is_paused)))
 }

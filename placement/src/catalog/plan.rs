@@ -3,7 +3,7 @@
 //! A plan is decided once and carried out whoever leads: each move begins when both of its groups are free. What can't come
 //! true any more leaves it by itself.
 
-use caucus_ring::{Epoch, GroupId, GroupState, PlannedMove, VnodeSet};
+use caucus_ring::{Epoch, FormatLevel, GroupId, GroupState, PlannedMove, VnodeSet};
 
 use super::change::{Change, Verdict};
 use super::command::Plan;
@@ -12,7 +12,7 @@ use super::{Answer, Refusal, level};
 
 /// Takes the place of the plan before. It must fit the catalog as it is.
 pub(super) fn replace(cluster: &mut Cluster, plan: Plan, now: Epoch) -> Verdict {
-    level::needs(cluster, 2)?;
+    level::needs(cluster, FormatLevel::Moves)?;
     let Plan { epoch, mut moves } = plan;
     moves.retain(|planned| !planned.vnodes.is_empty());
     if moves == cluster.under_way.planned {

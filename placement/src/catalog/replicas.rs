@@ -11,7 +11,7 @@
 
 use caucus_planted as planted;
 use caucus_ring::{
-    Group, GroupId, GroupState, NodeId, Replica, ReplicaChange, ReplicaId, ReplicaRole,
+    FormatLevel, Group, GroupId, GroupState, NodeId, Replica, ReplicaChange, ReplicaId, ReplicaRole,
 };
 
 use super::change::{Change, Verdict};
@@ -27,7 +27,7 @@ pub(super) fn change(cluster: &mut Cluster, wanted: ChangeReplicas) -> Verdict {
         to,
         from,
     } = wanted;
-    level::needs(cluster, 2)?;
+    level::needs(cluster, FormatLevel::Moves)?;
     let group = cluster.group(id).ok_or(Refusal::UnknownGroup(id))?;
     let node_of = |id: Option<ReplicaId>| Some(group.replica(id?)?.node);
     if let Some(known) = cluster.under_way.replicas.get(&id) {

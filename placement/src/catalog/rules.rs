@@ -10,7 +10,7 @@
 //!
 //! Nothing stands still before all have answered once. Either way a new version is in force at the end, and by it the groups know that they can go on.
 
-use caucus_ring::{GroupId, Revision, Ring, Rules, RulesChange};
+use caucus_ring::{FormatLevel, GroupId, Revision, Ring, Rules, RulesChange};
 
 use super::change::{Change, Verdict};
 use super::command::RulesStep;
@@ -40,7 +40,7 @@ pub(super) fn set(cluster: &mut Cluster, set: SetRules) -> Verdict {
         cluster.rules = rules;
         return Ok((Answer::RulesSet { version }, Change::Map));
     }
-    level::needs(cluster, 2)?;
+    level::needs(cluster, FormatLevel::Moves)?;
     let ring = Ring::shared(cluster.settings.vnodes)?;
     let change = RulesChange {
         vnodes: cluster.rules.affected(&rules, &ring),

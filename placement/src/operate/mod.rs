@@ -15,7 +15,7 @@ use caucus_api::placement::{
     Operated, Response, move_is,
 };
 use caucus_raft::TransferError;
-use caucus_ring::{GroupId, LEVEL, NodeId};
+use caucus_ring::{FormatLevel, GroupId, NodeId};
 
 use crate::catalog::{
     Answer, ChangeId, ChangeReplicas, Command, GroupFault, MoveState, MoveStep, NodeChange, Refusal,
@@ -237,7 +237,7 @@ impl Placement {
                 .filter(|_| health.usable.contains(&id))
             {
                 None => silent.push(id),
-                Some(level) if *level < LEVEL => older.push(id),
+                Some(level) if *level < FormatLevel::LATEST.number() => older.push(id),
                 Some(_) => {}
             }
         }
@@ -252,7 +252,7 @@ impl Placement {
             reasons.push(format!("{} has an older release", named(&older)));
         }
         match reasons.is_empty() {
-            true => Ok(Command::RaiseLevel(LEVEL)),
+            true => Ok(Command::RaiseLevel(FormatLevel::LATEST.number())),
             false => Err(("mixed_versions", reasons.join("; "))),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use caucus_ring::{Group, GroupState, NodeId};
+use caucus_ring::{FormatLevel, Group, GroupState, NodeId};
 
 use crate::catalog::{Catalog, ChangeReplicas, Command};
 
@@ -20,7 +20,7 @@ pub fn even(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Option<Command> {
 pub(super) fn next(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Option<ChangeReplicas> {
     let under_way = catalog.under_way();
     let is_free = under_way.replicas.is_empty() && under_way.moves.is_empty();
-    if under_way.level < 2 || under_way.is_paused || !is_free {
+    if !under_way.supports(FormatLevel::Moves) || under_way.is_paused || !is_free {
         return None;
     }
     let is_well = |group: &Group| {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use caucus_ring::{Group, GroupId, NodeId, Vnode};
+use caucus_ring::{FormatLevel, Group, GroupId, NodeId, Vnode};
 
 use super::{Weights, balance};
 use crate::catalog::Catalog;
@@ -29,7 +29,7 @@ pub fn explain(catalog: &Catalog, usable: &BTreeSet<NodeId>, weights: &Weights) 
             remedy: remedy.to_owned(),
         });
     };
-    if under_way.level < 2 {
+    if !under_way.supports(FormatLevel::Moves) {
         say(
             "replicas and vnodes".to_owned(),
             "nodes may still go back to the release before, which doesn't move them".to_owned(),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use caucus_ring::{GroupId, LEVEL, NodeId, PlannedMove, VnodeSet};
+use caucus_ring::{FormatLevel, GroupId, NodeId, PlannedMove, VnodeSet};
 
 use super::{Limits, Weights, even, rebalance};
 use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command, MoveStep};
@@ -58,7 +58,7 @@ pub fn forecast(
         || !under_way.moves.is_empty() || rebalance(catalog, limits, weights, false).is_some();
     let waits_for = if moves.is_empty() && replicas.is_empty() {
         None
-    } else if under_way.level < 2 {
+    } else if !under_way.supports(FormatLevel::Moves) {
         Some("nodes may still go back to the release before: `caucus cluster upgrade` ends that")
     } else if !under_way.replicas.is_empty() {
         Some("replicas are on their way to other nodes: vnodes go on when they are there")
@@ -98,7 +98,10 @@ fn settled(catalog: &Catalog) -> Catalog {
     });
     let groups: Vec<GroupId> = catalog.groups().map(|group| group.id).collect();
     let begun = groups.into_iter().map(Command::ActivateGroup);
-    let free = [Command::RaiseLevel(LEVEL), Command::Pause(false)];
+    let free = [
+        Command::RaiseLevel(FormatLevel::LATEST.number()),
+        Command::Pause(false),
+    ];
     for command in free.into_iter().chain(replicas).chain(moves).chain(begun) {
         future.apply(command);
     }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use caucus_ring::{GroupId, GroupState, PlannedMove, Vnode, VnodeSet};
+use caucus_ring::{FormatLevel, GroupId, GroupState, PlannedMove, Vnode, VnodeSet};
 
 use super::{Limits, Weights};
 use crate::catalog::{Catalog, Command, Plan};
@@ -135,7 +135,10 @@ pub fn rebalance(
 ) -> Option<Command> {
     let under_way = catalog.under_way();
     // While routing rules change, no vnode begins to move.
-    if under_way.level < 2 || !under_way.replicas.is_empty() || under_way.rules.change.is_some() {
+    if !under_way.supports(FormatLevel::Moves)
+        || !under_way.replicas.is_empty()
+        || under_way.rules.change.is_some()
+    {
         return None;
     }
     // What an operator has asked for goes on.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use caucus_ring::{Group, GroupId, GroupState, NodeId};
+use caucus_ring::{FormatLevel, Group, GroupId, GroupState, NodeId};
 
 use super::Limits;
 use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command};
@@ -28,7 +28,7 @@ pub fn repair(
     limits: Limits,
 ) -> Option<Command> {
     let under_way = catalog.under_way();
-    if under_way.level < 2 {
+    if !under_way.supports(FormatLevel::Moves) {
         return None;
     }
     let placement = catalog.placement()?;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use caucus_ring::{ClusterId, GroupId, LEVEL, NodeId, Roles};
+use caucus_ring::{ClusterId, FormatLevel, GroupId, NodeId, Roles};
 
 use crate::catalog::{Catalog, ChangeId, Command, NodeChange, RegisterNode, StorageUuid};
 use crate::controller::{self, Beginning};
@@ -45,7 +45,7 @@ fn node(id: u32, shard: bool) -> Command {
             shard,
             ..Roles::ALL
         },
-        level: LEVEL,
+        level: FormatLevel::LATEST.number(),
     })
 }
 
@@ -108,7 +108,7 @@ fn grown() -> Catalog {
     let raise = decide(&catalog, &three, &beginning()).unwrap();
     assert_eq!(
         raise,
-        Command::RaiseLevel(LEVEL),
+        Command::RaiseLevel(FormatLevel::LATEST.number()),
         "a new cluster has nothing to go back to"
     );
     catalog.apply(raise).answer.unwrap();
@@ -207,7 +207,9 @@ fn groups_get_the_replicas_that_they_lack_as_nodes_come() {
     let mut catalog = Catalog::new();
     let health = |nodes: u32| Health {
         usable: (1..=nodes).map(NodeId).collect(),
-        levels: (1..=nodes).map(|id| (NodeId(id), LEVEL)).collect(),
+        levels: (1..=nodes)
+            .map(|id| (NodeId(id), FormatLevel::LATEST.number()))
+            .collect(),
         ..Health::default()
     };
     let settle = |catalog: &mut Catalog, nodes| {

@@ -86,7 +86,7 @@ impl Router {
         self.grant_to(None, id, ttl_s, name, deadline).await
     }
 
-    /// Like [`grant`](Self::grant), and records an owner. An owner requires [`caucus_ring::PRIVILEGES_LEVEL`].
+    /// Like [`grant`](Self::grant), and records an owner. An owner requires [`caucus_ring::FormatLevel::Privileges`].
     pub async fn grant_to(
         &self,
         owner: Option<&str>,

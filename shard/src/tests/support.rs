@@ -17,7 +17,7 @@ use caucus_peer::{
 };
 use caucus_raft::{Directory, Group, Host, HostParts, Inbox};
 use caucus_ring::{
-    ClusterId, ClusterMap, Epoch, GroupId, GroupState, LEVEL, MapContent, NodeId, Replica,
+    ClusterId, ClusterMap, Epoch, FormatLevel, GroupId, GroupState, MapContent, NodeId, Replica,
     ReplicaId, ReplicaRole, Roles, Rules, UnderWay, VnodeSet,
 };
 use futures::future::BoxFuture;
@@ -194,7 +194,7 @@ pub(super) fn peers(node: u32) -> Arc<Peers> {
 impl Cluster {
     /// Nodes 1 to `nodes`, whose groups have begun and have leaders.
     pub(super) async fn start(nodes: u32, options: Options) -> Cluster {
-        Cluster::start_at(LEVEL, nodes, options).await
+        Cluster::start_at(FormatLevel::LATEST.number(), nodes, options).await
     }
 
     /// The same at a format level.

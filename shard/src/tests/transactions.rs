@@ -10,13 +10,13 @@ use caucus_api::txn::only;
 use caucus_api::{Failure, ReplyBody, RequestBody, TxnOp, TxnOpAnswer, WriteAction};
 use prost::Message;
 
-use caucus_ring::LEVEL;
+use caucus_ring::FormatLevel;
 
 use super::oracle::Answering;
 use super::support::{Cluster, failure, patient, until, value, within};
 
 /// The last format level at which the coordinator prepares first.
-const PREPARED_FIRST: u32 = 4;
+const PREPARED_FIRST: u32 = FormatLevel::Settle.number() - 1;
 
 pub(super) fn operation(operation: TxnOp) -> Operation {
     operation.into()
@@ -249,7 +249,7 @@ async fn the_first_keys_of_a_span_without_the_rest() {
 
 #[tokio::test]
 async fn a_transaction_over_groups_happens_at_one_revision() {
-    for level in [PREPARED_FIRST, LEVEL] {
+    for level in [PREPARED_FIRST, FormatLevel::LATEST.number()] {
         happens_at_one_revision(level).await;
     }
 }
@@ -420,12 +420,12 @@ async fn coordinator_goes(level: u32, moment: Moment) {
 #[tokio::test]
 async fn a_coordinator_that_goes_before_the_decision_leaves_nothing() {
     coordinator_goes(PREPARED_FIRST, Moment::Prepared).await;
-    coordinator_goes(LEVEL, Moment::Deciding).await;
+    coordinator_goes(FormatLevel::LATEST.number(), Moment::Deciding).await;
 }
 
 #[tokio::test]
 async fn a_coordinator_that_goes_after_the_decision_leaves_all() {
-    for level in [PREPARED_FIRST, LEVEL] {
+    for level in [PREPARED_FIRST, FormatLevel::LATEST.number()] {
         coordinator_goes(level, Moment::Decided).await;
     }
 }
@@ -487,7 +487,7 @@ async fn a_participant_without_a_leader_fails_the_transaction_for_certain() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transactions_that_meet_all_happen_once_and_readers_see_them_whole() {
-    for level in [PREPARED_FIRST, LEVEL] {
+    for level in [PREPARED_FIRST, FormatLevel::LATEST.number()] {
         all_happen_once(level).await;
     }
 }

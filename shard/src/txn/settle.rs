@@ -13,6 +13,7 @@
 use caucus_api::shard::{Abort, Part, Prepare, Settle, Unit, Write};
 use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
 use caucus_planted as planted;
+use caucus_ring::FormatLevel;
 use futures::future::join_all;
 use prost::Message;
 use tokio::time::{Instant, sleep};
@@ -26,9 +27,6 @@ use super::{TxnCoordinator, replay};
 use crate::state::txn;
 use crate::write::job::{Step, WriteJob, WriteKeys};
 use crate::write::spared::fails_here;
-
-/// The format level from which on all replicas know [`Settle`] and all that belongs to it.
-const LEVEL: u32 = 5;
 
 impl TxnCoordinator {
     /// Executes a write, which may be a transaction over groups.
@@ -45,7 +43,7 @@ impl TxnCoordinator {
     pub(super) fn settles(&self) -> bool {
         let map = self.parts.maps.borrow();
         map.as_ref()
-            .is_some_and(|map| map.under_way().level >= LEVEL)
+            .is_some_and(|map| map.under_way().supports(FormatLevel::Settle))
     }
 
     /// Executes a transaction over groups. `guess`: if one of its compares fails it would change nothing, and needn't be

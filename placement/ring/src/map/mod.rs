@@ -7,8 +7,5 @@ pub mod wire;
 
 pub use cluster_map::{ClusterMap, MapError};
 pub use content::{Group, GroupState, MapContent, Node, Replica, ReplicaRole, Roles};
-pub use under_way::{
-    LEVEL, NextRules, PRIVILEGES_LEVEL, PlannedMove, ReplicaChange, RulesChange,
-    SEPARATE_VALUES_LEVEL, UnderWay, VnodeMove,
-};
+pub use under_way::{NextRules, PlannedMove, ReplicaChange, RulesChange, UnderWay, VnodeMove};
 pub use wire::DecodeError;

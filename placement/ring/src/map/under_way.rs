@@ -2,27 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{Group, GroupId, NodeId, ReplicaId, Revision, Rules, VnodeSet};
-
-/// The highest format level of this release. A level stands for everything that nodes store and say to each other: what
-/// came with a level is written only when the whole cluster is at it, so that until then any node may go back a release.
-///
-/// | level | came with it |
-/// |---|---|
-/// | 1 | the first release |
-/// | 2 | replicas and vnodes that move, nodes that leave |
-/// | 3 | users, roles and quotas, restored keys |
-/// | 4 | nodes of ZooKeeper's clients |
-/// | 5 | transactions over groups that their coordinator decides without preparing them |
-/// | 6 | lease owners, the compaction privilege |
-/// | 7 | large values that are compressed and stored apart from their keys |
-pub const LEVEL: u32 = 7;
-
-/// The format level from which groups convert their data to separately stored values.
-pub const SEPARATE_VALUES_LEVEL: u32 = 7;
-
-/// The format level from which leases record their owner and roles record the compaction privilege.
-pub const PRIVILEGES_LEVEL: u32 = 6;
+use crate::{FormatLevel, Group, GroupId, NodeId, ReplicaId, Revision, Rules, VnodeSet};
 
 /// Whatever of a cluster is not as it is meant to stay.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,6 +30,13 @@ pub struct UnderWay {
     pub next_replica: ReplicaId,
     /// The same of groups.
     pub next_group: GroupId,
+}
+
+impl UnderWay {
+    /// Whether the cluster's format level is `level` or higher.
+    pub fn supports(&self, level: FormatLevel) -> bool {
+        self.level >= level.number()
+    }
 }
 
 /// A change of a group's replicas. Until it is done, who joins is a learner among the group's replicas, and who leaves
@@ -118,7 +105,7 @@ pub struct PlannedMove {
 impl Default for UnderWay {
     fn default() -> UnderWay {
         UnderWay {
-            level: 1,
+            level: FormatLevel::Initial.number(),
             draining: BTreeSet::new(),
             heirs: BTreeMap::new(),
             replicas: BTreeMap::new(),

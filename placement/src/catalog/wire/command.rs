@@ -1,7 +1,7 @@
 //! The bytes of a command.
 
 use caucus_accounts::Changing;
-use caucus_ring::{Epoch, GroupId, Node, NodeId, Revision, VnodeSet, wire};
+use caucus_ring::{Epoch, FormatLevel, GroupId, Node, NodeId, Revision, VnodeSet, wire};
 use prost::{Message, Oneof};
 
 use super::super::{
@@ -433,7 +433,7 @@ impl TryFrom<Register> for RegisterNode {
             client_address: node.client_address,
             zone: node.zone,
             roles: node.roles,
-            level: register.level.max(1),
+            level: register.level.max(FormatLevel::Initial.number()),
         })
     }
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::{Change, DecodeError, Heir, Move, NextRules, unknown};
 use crate::{
-    GroupId, NodeId, PlannedMove, ReplicaChange, ReplicaId, Revision, RulesChange, UnderWay,
-    VnodeMove, VnodeSet,
+    FormatLevel, GroupId, NodeId, PlannedMove, ReplicaChange, ReplicaId, Revision, RulesChange,
+    UnderWay, VnodeMove, VnodeSet,
 };
 
 /// The parts of an [`UnderWay`] as they are written: as nothing, if nothing is.
@@ -174,7 +174,7 @@ pub fn under_way(level: u32, changes: Vec<Change>, draining: Vec<u32>) -> UnderW
         (GroupId(change.group), known)
     };
     UnderWay {
-        level: level.max(1),
+        level: level.max(FormatLevel::Initial.number()),
         draining: draining.into_iter().map(NodeId).collect(),
         replicas: changes.into_iter().map(change).collect(),
         ..UnderWay::default()

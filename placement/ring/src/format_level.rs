@@ -1,0 +1,40 @@
+//! Format levels: the versions of the data that nodes store and exchange.
+
+/// A format level that this release knows.
+///
+/// A node writes the formats of a level only after the whole cluster has reached that level. Until then, any node can be
+/// downgraded to the previous release.
+///
+/// Stored data and messages carry the level as a plain [`number`](Self::number), because a newer release may report a level
+/// that has no variant here. [`UnderWay::supports`](crate::UnderWay::supports) tests the cluster's level.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(u32)]
+pub enum FormatLevel {
+    /// The formats of the first release.
+    Initial = 1,
+    /// Replicas and vnodes can move, nodes can leave, and routing rules can change.
+    Moves = 2,
+    /// The cluster stores users, roles, quotas and restored keys.
+    Accounts = 3,
+    /// The cluster stores znodes.
+    ZooKeeper = 4,
+    /// The coordinator of a cross-group transaction decides it without a prepare step in its own group.
+    Settle = 5,
+    /// Leases record their owner, and roles record the compaction privilege.
+    Privileges = 6,
+    /// Groups compress large values and store them separately from their keys.
+    SeparateValues = 7,
+}
+
+impl FormatLevel {
+    /// The highest level that this release supports.
+    pub const LATEST: FormatLevel = FormatLevel::SeparateValues;
+
+    /// The number that represents the level on disk and on the wire.
+    pub const fn number(self) -> u32 {
+        self as u32
+    }
+}
+
+/// The number of [`FormatLevel::Privileges`].
+pub const PRIVILEGES_LEVEL: u32 = FormatLevel::Privileges.number();
