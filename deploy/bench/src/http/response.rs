@@ -1,0 +1,255 @@
+//! Reads HTTP/1.1 responses out of a buffer.
+//!
+//! The parser keeps no state: it is asked again, from the start of the response, when more bytes
+//! are there. Answers in a benchmark nearly always fit one read.
+
+use std::borrow::Cow;
+use std::mem::MaybeUninit;
+
+use httparse::{EMPTY_HEADER, ParserConfig, Status};
+
+/// Longer heads are taken for nonsense.
+const HEAD_BYTES_MAX: usize = 16 * 1024;
+
+/// The maximum number of header fields, and of trailer fields.
+const HEADERS_MAX: usize = 64;
+
+/// The contents of the buffer.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Parsed<'a> {
+    /// The response goes on.
+    Partial,
+    /// A whole response.
+    Complete(Response<'a>),
+}
+
+/// One response.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Response<'a> {
+    /// Status code.
+    pub(super) status: u16,
+    /// Body without chunk frames.
+    pub(super) body: Cow<'a, [u8]>,
+    /// Bytes of the buffer that the response took.
+    pub(super) consumed: usize,
+    /// The server closes the connection behind it.
+    pub(super) closes: bool,
+}
+
+/// The bytes are no HTTP/1.1 response.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Malformed(pub(super) &'static str);
+
+impl From<httparse::Error> for Malformed {
+    fn from(error: httparse::Error) -> Self {
+        match error {
+            httparse::Error::Version | httparse::Error::Status => {
+                Malformed("not an HTTP/1.1 status line")
+            }
+            httparse::Error::TooManyHeaders => Malformed("too many headers"),
+            _ => Malformed("invalid header"),
+        }
+    }
+}
+
+/// Reads the response at the start of the buffer.
+pub(super) fn parse(buffer: &[u8]) -> Result<Parsed<'_>, Malformed> {
+    let mut headers = [const { MaybeUninit::uninit() }; HEADERS_MAX];
+    let mut head = httparse::Response::new(&mut []);
+    let parsed =
+        ParserConfig::default().parse_response_with_uninit_headers(&mut head, buffer, &mut headers);
+    let Status::Complete(head_bytes) = parsed? else {
+        return match buffer.len() > HEAD_BYTES_MAX {
+            true => Err(Malformed("the head doesn't end")),
+            false => Ok(Parsed::Partial),
+        };
+    };
+    let head = parse_head(&head)?;
+    let rest = &buffer[head_bytes..];
+    let body = match head.framing {
+        Framing::Length(length) => rest.get(..length).map(|body| (Cow::Borrowed(body), length)),
+        Framing::Chunked => parse_chunks(rest)?.map(|(body, length)| (Cow::Owned(body), length)),
+    };
+    Ok(match body {
+        None => Parsed::Partial,
+        Some((body, length)) => Parsed::Complete(Response {
+            status: head.status,
+            body,
+            consumed: head_bytes + length,
+            closes: head.closes,
+        }),
+    })
+}
+
+struct Head {
+    status: u16,
+    framing: Framing,
+    closes: bool,
+}
+
+enum Framing {
+    Length(usize),
+    Chunked,
+}
+
+fn parse_head(head: &httparse::Response<'_, '_>) -> Result<Head, Malformed> {
+    let (Some(1), Some(status)) = (head.version, head.code) else {
+        return Err(httparse::Error::Version.into());
+    };
+    let mut framing = None;
+    let mut closes = false;
+    for header in head.headers.iter() {
+        let (name, value) = (header.name.as_bytes(), header.value);
+        if name.eq_ignore_ascii_case(b"content-length") {
+            let length = parse_number(value).ok_or(Malformed("bad content-length"))?;
+            framing = framing.or(Some(Framing::Length(length)));
+        } else if name.eq_ignore_ascii_case(b"transfer-encoding") {
+            match value.eq_ignore_ascii_case(b"chunked") {
+                // Overrides a length, as the standard has it.
+                true => framing = Some(Framing::Chunked),
+                false => return Err(Malformed("unknown transfer-encoding")),
+            }
+        } else if name.eq_ignore_ascii_case(b"connection") {
+            closes = value.eq_ignore_ascii_case(b"close");
+        }
+    }
+    let framing = match (status, framing) {
+        (204 | 304, _) => Framing::Length(0),
+        (_, Some(framing)) => framing,
+        (_, None) => return Err(Malformed("neither a length nor chunks")),
+    };
+    Ok(Head {
+        status,
+        framing,
+        closes,
+    })
+}
+
+/// The joined chunks and the bytes that they took with their frames; `None` if some are missing.
+fn parse_chunks(buffer: &[u8]) -> Result<Option<(Vec<u8>, usize)>, Malformed> {
+    let mut body = Vec::new();
+    let mut position = 0;
+    loop {
+        let line = httparse::parse_chunk_size(&buffer[position..]);
+        let Status::Complete((line_bytes, size)) = line.map_err(|_| Malformed("bad chunk size"))?
+        else {
+            return Ok(None);
+        };
+        let start = position + line_bytes;
+        if size == 0 {
+            let trailers = parse_trailers(&buffer[start..])?;
+            return Ok(trailers.map(|length| (body, start + length)));
+        }
+        let end = usize::try_from(size)
+            .ok()
+            .and_then(|size| start.checked_add(size));
+        let end = end.ok_or(Malformed("bad chunk size"))?;
+        match buffer
+            .get(end..)
+            .map(|rest| (rest.len() >= 2, rest.starts_with(b"\r\n")))
+        {
+            Some((true, true)) => {}
+            Some((true, false)) => return Err(Malformed("a chunk longer than its size")),
+            Some((false, _)) | None => return Ok(None),
+        }
+        body.extend_from_slice(&buffer[start..end]);
+        position = end + 2;
+    }
+}
+
+/// Bytes up to the empty line behind the last chunk.
+fn parse_trailers(buffer: &[u8]) -> Result<Option<usize>, Malformed> {
+    Ok(
+        match httparse::parse_headers(buffer, &mut [EMPTY_HEADER; HEADERS_MAX])? {
+            Status::Complete((length, _)) => Some(length),
+            Status::Partial => None,
+        },
+    )
+}
+
+fn parse_number(digits: &[u8]) -> Option<usize> {
+    // The standard library would take a sign.
+    let digits = std::str::from_utf8(digits)
+        .ok()
+        .filter(|digits| !digits.starts_with('+'))?;
+    digits.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(bytes: &[u8], status: u16, body: &[u8], closes: bool) {
+        let expected = Response {
+            status,
+            body: body.into(),
+            consumed: bytes.len(),
+            closes,
+        };
+        assert_eq!(parse(bytes), Ok(Parsed::Complete(expected)));
+        for end in 0..bytes.len() {
+            assert_eq!(parse(&bytes[..end]), Ok(Parsed::Partial), "cut at {end}");
+        }
+    }
+
+    #[test]
+    fn a_body_of_known_length() {
+        check(
+            b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello",
+            200,
+            b"hello",
+            false,
+        );
+        check(
+            b"HTTP/1.1 503 \r\ncontent-length:0\r\nConnection: close\r\n\r\n",
+            503,
+            b"",
+            true,
+        );
+    }
+
+    #[test]
+    fn a_body_in_chunks() {
+        let bytes = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: Chunked\r\n\r\n\
+            5\r\nhello\r\nA;x=y\r\n, 16 bytes\r\n0\r\n\r\n";
+        check(bytes, 200, b"hello, 16 bytes", false);
+    }
+
+    #[test]
+    fn trailers_are_skipped() {
+        let bytes = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0\r\nA: b\r\n\r\n";
+        check(bytes, 200, b"", false);
+    }
+
+    #[test]
+    fn no_body_behind_204() {
+        check(b"HTTP/1.1 204 No Content\r\nX: y\r\n\r\n", 204, b"", false);
+    }
+
+    #[test]
+    fn bytes_behind_a_response_stay_in_the_buffer() {
+        let bytes = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nokHTTP/1.1 ";
+        match parse(bytes) {
+            Ok(Parsed::Complete(response)) => assert_eq!(response.consumed, bytes.len() - 9),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn nonsense_is_refused() {
+        let cases: [&[u8]; 6] = [
+            b"HTTP/1.0 200 OK\r\nContent-Length: 0\r\n\r\n",
+            b"HTTP/1.1 2x0 OK\r\nContent-Length: 0\r\n\r\n",
+            b"HTTP/1.1 200 OK\r\nContent-Length: +1\r\n\r\nx",
+            b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\n\r\n",
+            b"HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip\r\n\r\n",
+            b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nabc\r\n",
+        ];
+        for case in cases {
+            assert!(parse(case).is_err(), "{}", String::from_utf8_lossy(case));
+        }
+        assert!(parse(&[b'x'; HEAD_BYTES_MAX + 1]).is_err());
+        let endless = format!("HTTP/1.1 200 OK\r\nX: {}", "x".repeat(HEAD_BYTES_MAX));
+        assert!(parse(endless.as_bytes()).is_err());
+    }
+}

@@ -1,0 +1,135 @@
+#!/usr/bin/env bash
+# Compiles RocksDB's library once for this machine, in minutes, and prints the folder that holds it.
+#
+# The crate that brings RocksDB compiles its 343 C++ files one by one, and spends most of an hour reading the same
+# headers again and again. Here 25 files are compiled as one: the crate's own sources, in its order, with its flags
+# (`build.rs` of librocksdb-sys) but for those that are explained below. The crate takes the result by ROCKSDB_LIB_DIR.
+#
+# The library lives outside the checkout, in a folder named after all that it depends on. The folder appears whole
+# or not at all. What an interrupted run has finished is taken up by the next one.
+set -euo pipefail
+
+# The version whose flags these are.
+known=0.19.0+11.8.1
+files_a_part=25
+
+say() { echo "RocksDB: $*" >&2; }
+
+# Prints the sources' folder of a package that cargo has fetched.
+source_of() {
+    cargo metadata --format-version 1 | tr ',' '\n' \
+        | sed -n "s|.*\"manifest_path\":\"\(.*/$1[^/]*\)/Cargo.toml\".*|\1|p" | head -n 1
+}
+
+cargo fetch >&2
+crate=$(source_of librocksdb-sys)
+lz4=$(source_of lz4-sys)
+version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$crate/Cargo.toml" | head -n 1)
+if [ "$version" != "$known" ]; then
+    say "version $version is new to deploy/local/lib/rocksdb.sh: compare its flags with $crate/build.rs"
+    exit 1
+fi
+
+read -ra compiler <<<"${CXX:-c++}"
+target=$("${compiler[@]}" -dumpmachine)
+case $target in
+# RocksDB selects its CRC32C implementation at compile time. Without these instructions it checksums the WAL in software.
+x86_64-*) flags=(-m64 -msse4.2 -mpclmul) ;;
+aarch64-*) flags=() ;;
+*)
+    say "no flags are known for $target"
+    exit 1
+    ;;
+esac
+# The crate hands the processor that Rust compiles for to C++ as well.
+if [[ ${RUSTFLAGS:-} =~ target-cpu=([^ ]+) ]]; then
+    case $target in
+    x86_64-*) flags+=("-march=${BASH_REMATCH[1]}") ;;
+    *) flags+=("-mcpu=${BASH_REMATCH[1]}") ;;
+    esac
+fi
+# Optimized as RocksDB's own makefile does it: the crate's -O3 takes a sixth longer.
+# For programs, not for shared libraries: under the crate's -fPIC any function might be replaced when it is loaded, so GCC
+# inlines none that isn't declared so. And without the counters of `PerfContext`, which nobody reads here, and which each
+# comparison of two keys would touch.
+flags+=(
+    -O2 -fPIE -ffunction-sections -fdata-sections -std=c++20 -w -include cstdint
+    -DNDEBUG=1 -DNPERF_CONTEXT -DLZ4=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION
+    -DOS_LINUX -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT
+    -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT
+)
+built_by=$("${compiler[@]}" -dumpfullversion)
+name=rocksdb-$version-$target-$(printf '%s\n' "$built_by" "${flags[@]}" | sha256sum | cut -c1-12)
+cache=${XDG_CACHE_HOME:-$HOME/.cache}/caucus
+if [ -e "$cache/$name/librocksdb.a" ]; then
+    echo "$cache/$name"
+    exit
+fi
+
+parts=$cache/$name.parts
+mkdir -p "$parts"
+# Two builds at once: the second waits, and finds the work done.
+exec 9>"$parts/lock"
+flock 9
+if [ -e "$cache/$name/librocksdb.a" ]; then
+    echo "$cache/$name"
+    exit
+fi
+
+awk -v n=$files_a_part -v dir="$parts" '
+    { sub(/[ \t\r]+$/, "") }
+    $0 == "" || $0 == "util/build_version.cc" { next }
+    { printf "#include \"%s\"\n", $0 > sprintf("%s/%02d.cc", dir, (count - count % n) / n); count++ }
+' "$crate/rocksdb_lib_sources.txt"
+printf '#include "%s"\n' "$crate/build_version.cc" >"$parts/version.cc"
+
+# One more at a time than fits into memory would end all of them.
+jobs=$(nproc)
+fit=$(awk '/^MemAvailable/ { print int($2 / 1500000) }' /proc/meminfo)
+[ "$fit" -ge "$jobs" ] || jobs=$((fit > 1 ? fit : 1))
+
+compile() {
+    "${compiler[@]}" "${flags[@]}" -I"$crate/rocksdb/include" -I"$crate/rocksdb" \
+        -I"$crate/rocksdb/third-party/gtest-1.8.1/fused-src" -I"$lz4/liblz4/lib" -I"$crate" \
+        -c "$1" -o "$2.part" && mv "$2.part" "$2.o"
+}
+
+total=$(find "$parts" -name '*.cc' | wc -l)
+begun=$SECONDS
+done_before=$(find "$parts" -name '*.o' | wc -l)
+progress() {
+    local finished left=''
+    finished=$(find "$parts" -name '*.o' | wc -l)
+    if [ "$finished" -gt "$done_before" ]; then
+        left=$(((SECONDS - begun) * (total - finished) / (finished - done_before) / 60 + 1))
+        left=", about $left min left"
+    fi
+    say "$finished of $total parts compiled$left"
+}
+
+say "compiled once for this machine, $jobs parts at a time"
+running=0
+for part in "$parts"/*.cc; do
+    [ ! -e "${part%.cc}.o" ] || continue
+    if [ "$running" -ge "$jobs" ]; then
+        wait -n
+        running=$((running - 1))
+        progress
+    fi
+    compile "$part" "${part%.cc}" 9>&- &
+    running=$((running + 1))
+done
+while [ "$running" -gt 0 ]; do
+    wait -n
+    running=$((running - 1))
+    progress
+done
+
+whole=$parts/whole
+rm -rf "$whole"
+mkdir "$whole"
+ar crs "$whole/librocksdb.a" "$parts"/*.o
+mv -T "$whole" "$cache/$name"
+rm -rf "$parts"
+say "done after $(((SECONDS - begun + 59) / 60)) min"
+echo "$cache/$name"

@@ -1,0 +1,256 @@
+# Sourced by `run`, `test` and `.ci/run`: makes a fresh Debian able to build, with as little as that needs.
+# Leaves the working directory at the top of the repository.
+
+cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
+
+if ! command -v cargo >/dev/null && [ -r "${CARGO_HOME:-$HOME/.cargo}/env" ]; then
+    . "${CARGO_HOME:-$HOME/.cargo}/env"
+fi
+if ! command -v cargo >/dev/null; then
+    echo "cargo is missing: install Rust from https://rustup.rs" >&2
+    exit 2
+fi
+
+caucus_missing_packages() {
+    # RocksDB is C++, its binding is generated through libclang.
+    command -v c++ >/dev/null || echo g++
+    # libclang-cpp.so, which comes with other packages, is another library.
+    if ! ldconfig -p 2>/dev/null | grep -Eq 'libclang(-[0-9.]+)?\.so' \
+        && ! compgen -G '/usr/lib/llvm-*/lib/libclang.so*' >/dev/null \
+        && ! compgen -G '/usr/lib/llvm-*/lib/libclang-[0-9]*.so*' >/dev/null; then
+        echo libclang-dev
+    fi
+    command -v curl >/dev/null || echo curl
+}
+
+# A real etcd is the reference of the compatibility tests.
+caucus_install_etcd() {
+    local clients=()
+    command -v etcdctl >/dev/null || clients+=(etcd-client)
+    /usr/bin/python3 -c 'import etcd3' 2>/dev/null || clients+=(python3-etcd3)
+    caucus_install "${clients[@]}" || return
+    command -v etcd >/dev/null || caucus_install_service etcd etcd-server
+}
+
+# etcd's Go client and the newest etcd are built from their modules. Debian's Go may be too old for them, but it can fetch
+# and verify a newer toolchain, which is published as a Go module. This function puts that toolchain on PATH.
+caucus_install_go() {
+    local required toolchain
+    required=$(sed -n 's/^go //p' tests/clients/go.mod)
+    toolchain=${XDG_CACHE_HOME:-$HOME/.cache}/caucus/go-$required
+    caucus_has_go "$required" && return
+    if [ ! -x "$toolchain/bin/go" ]; then
+        command -v go >/dev/null || caucus_install golang-go ca-certificates || return
+        caucus_has_go "$required" && return
+        caucus_fetch_go "$required" "$toolchain" || return
+    fi
+    unset GOROOT
+    export PATH=$toolchain/bin:$PATH
+    caucus_has_go "$required"
+}
+
+# caucus_has_go VERSION: succeeds if the `go` on PATH is at least that version.
+caucus_has_go() {
+    local found
+    found=$(GOTOOLCHAIN=local go env GOVERSION 2>/dev/null) || return
+    printf '%s\n' "$1" "${found#go}" | sort --version-sort --check=quiet
+}
+
+# caucus_fetch_go VERSION FOLDER: downloads a toolchain through the configured Go module proxy. The folder appears atomically.
+caucus_fetch_go() (
+    echo "installing Go $1 into $2" >&2
+    mkdir -p "${2%/*}" && work=$(mktemp -d -p "${2%/*}") || exit
+    trap 'rm -rf "$work"' EXIT
+    module=golang.org/toolchain@v0.0.1-go$1.$(go env GOHOSTOS)-$(go env GOHOSTARCH)
+    cd "$work" && GOMODCACHE=$work GOFLAGS=-modcacherw GOTOOLCHAIN=local go mod download "$module" >&2 || exit
+    # A module's archive has no execute bits, and stores nested go.mod files as _go.mod.
+    chmod -R +x "$module/bin" "$module/pkg/tool" || exit
+    find "$module" -name _go.mod | while read -r file; do cp "$file" "${file%_go.mod}go.mod"; done
+    # A concurrent run may have finished first.
+    mv -T "$module" "$2" 2>/dev/null || [ -x "$2/bin/go" ]
+)
+
+# The Python linters and schemathesis are installed into virtual environments.
+caucus_install_venv() {
+    python3 -c 'import ensurepip, venv' 2>/dev/null || caucus_install python3-venv
+}
+
+# And they drive ZooKeeper, to show that the checkers find what is known of it.
+caucus_install_zookeeper() {
+    command -v java >/dev/null && [ -e /usr/share/java/zookeeper.jar ] && return
+    # Not `zookeeper`, which wants a desktop for its Java.
+    caucus_install libzookeeper-java default-jre-headless
+}
+
+# Its newest release to compare with, its clients, and Kafka, which needs it.
+caucus_install_java() {
+    /usr/bin/python3 -c 'import kazoo' 2>/dev/null || caucus_install python3-kazoo || true
+    command -v mvn >/dev/null && command -v javac >/dev/null && return
+    caucus_install maven default-jdk-headless
+}
+
+# Fetches what the pom.xml of a folder names, once for this machine. Says where it is.
+caucus_jars() {
+    local made place
+    place=${XDG_CACHE_HOME:-$HOME/.cache}/caucus/jars-$(cksum <"$1/pom.xml" | cut -d' ' -f1)
+    if [ ! -e "$place/done" ]; then
+        mkdir -p "${place%/*}"
+        made=$place-$$
+        (cd "$1" && mvn -q -B org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies \
+            "-DoutputDirectory=$made") >&2 || return
+        touch "$made/done"
+        # Somebody else may have been first.
+        mv -T "$made" "$place" 2>/dev/null || rm -rf "$made"
+    fi
+    echo "$place"
+}
+
+# The tests make syncs fail and clocks go wrong, and go without where that can't be had.
+caucus_install_faults() {
+    command -v strace >/dev/null && compgen -G '/usr/lib/*/faketime/libfaketime.so.1' >/dev/null \
+        && return
+    caucus_install strace faketime
+}
+
+# The monitoring tests scrape a cluster with a real Prometheus.
+caucus_install_prometheus() {
+    command -v prometheus >/dev/null || caucus_install_service prometheus prometheus || return
+    command -v promtool >/dev/null
+}
+
+# And they install the package below a root of its own.
+caucus_install_packaging() {
+    command -v dpkg-shlibdeps >/dev/null && command -v systemd-analyze >/dev/null && return
+    caucus_install dpkg-dev systemd
+}
+
+# And they use the console in a real browser.
+caucus_install_browser() {
+    command -v npm >/dev/null && command -v chromium >/dev/null && return
+    # Whoever has another Node.js than Debian's has npm with it.
+    if command -v npm >/dev/null; then caucus_install chromium; else caucus_install chromium nodejs npm; fi
+}
+
+# Installs all prerequisites of the tests, and exports their locations. A failure is an error in strict mode, otherwise a warning.
+caucus_install_test_tools() {
+    local missing=()
+    caucus_install_etcd || missing+=(etcd)
+    caucus_install_go || missing+=(Go)
+    caucus_install_venv || missing+=(python3-venv)
+    caucus_install_zookeeper || missing+=(ZooKeeper)
+    if caucus_install_java && CAUCUS_TEST_ZOOKEEPER=$(caucus_jars tests/clients/java) \
+        && CAUCUS_TEST_KAFKA=$(caucus_jars tests/clients/java/kafka); then
+        export CAUCUS_TEST_ZOOKEEPER CAUCUS_TEST_KAFKA
+    else
+        missing+=("the Java clients")
+    fi
+    caucus_install_prometheus || missing+=(Prometheus)
+    caucus_install_browser || missing+=("Chromium or npm")
+    caucus_install_packaging || missing+=("dpkg-dev or systemd")
+    caucus_install_faults || missing+=("strace or faketime")
+    [ "${#missing[@]}" -gt 0 ] || return 0
+    if [ "${CAUCUS_TEST_STRICT:-}" = 1 ]; then
+        printf 'error: cannot install %s, and strict mode does not allow skipped tests\n' "${missing[@]}" >&2
+        return 1
+    fi
+    printf 'warning: cannot install %s; the tests that need it will be skipped\n' "${missing[@]}" >&2
+}
+
+caucus_as_root() {
+    if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi
+}
+
+caucus_has_package() {
+    [ "$(dpkg-query --show --showformat='${db:Status-Status}' "$1" 2>/dev/null)" = installed ]
+}
+
+# Fails where systemd is not running.
+caucus_has_unit() {
+    [ "$(systemctl show --property=LoadState --value "$1.service" 2>/dev/null)" = loaded ]
+}
+
+# caucus_install PACKAGE...: prints the missing packages, then installs them. An installed package is not passed to apt-get,
+# because an upgrade would restart its service.
+caucus_install() {
+    local package packages=() apt=(caucus_as_root env DEBIAN_FRONTEND=noninteractive apt-get)
+    for package in "$@"; do
+        caucus_has_package "$package" || packages+=("$package")
+    done
+    [ "${#packages[@]}" -gt 0 ] || return 0
+    if ! command -v apt-get >/dev/null || { [ "$(id -u)" != 0 ] && ! command -v sudo >/dev/null; }; then
+        echo "cannot install ${packages[*]}: installation requires apt-get, and root or sudo" >&2
+        return 2
+    fi
+    echo "installing Debian packages and their dependencies: ${packages[*]}" >&2
+    # One unreachable source fails the update, but the installation may not need that source.
+    "${apt[@]}" update -q >&2 </dev/null || true
+    "${apt[@]}" install -q -y --no-install-recommends "${packages[@]}" >&2 </dev/null
+}
+
+# caucus_install_service UNIT PACKAGE: installs a server for the tests, which start it themselves. Debian also starts it as a
+# service, so this function disables that new service. A package or unit that existed before is never touched.
+caucus_install_service() {
+    local status=0
+    caucus_has_package "$2" && return
+    if caucus_has_unit "$1"; then
+        echo "not installing $2: the package would take over the existing unit $1.service" >&2
+        return 1
+    fi
+    caucus_install "$2" || status=$?
+    if caucus_has_unit "$1"; then
+        echo "disabling $1.service, which the package $2 has just added" >&2
+        caucus_as_root systemctl disable --now "$1.service" >&2 || true
+    fi
+    return "$status"
+}
+
+mapfile -t caucus_packages < <(caucus_missing_packages)
+if [ "${#caucus_packages[@]}" -gt 0 ]; then
+    caucus_install "${caucus_packages[@]}" || exit
+fi
+
+# Most of an hour is saved by it. Cargo alone, without this file, compiles RocksDB the slow way.
+caucus_config=.cargo/config.toml
+caucus_mark='# Written by deploy/local/lib/setup.sh, so that cargo by itself takes the same RocksDB.'
+# Existing checkouts have a marker with this script's former path.
+caucus_old_mark=${caucus_mark/lib\/setup.sh/.setup}
+if [ -z "${ROCKSDB_LIB_DIR:-}" ]; then
+    if caucus_rocksdb=$(deploy/local/lib/rocksdb.sh); then
+        export ROCKSDB_LIB_DIR=$caucus_rocksdb ROCKSDB_STATIC=1
+        if [ ! -e $caucus_config ] || grep -qxF -e "$caucus_mark" -e "$caucus_old_mark" $caucus_config; then
+            mkdir -p .cargo
+            printf '%s\n[env]\nROCKSDB_LIB_DIR = "%s"\nROCKSDB_STATIC = "1"\n' \
+                "$caucus_mark" "$ROCKSDB_LIB_DIR" >$caucus_config
+        fi
+    else
+        echo "RocksDB is compiled as its crate does it, which takes most of an hour on two cores" >&2
+        # Hardware CRC32C, as in rocksdb.sh.
+        export CXXFLAGS_x86_64_unknown_linux_gnu='-msse4.2 -mpclmul'
+    fi
+fi
+
+# Cargo's own configuration may have put it elsewhere; the scripts go by the variable.
+if [ -z "${CARGO_TARGET_DIR:-}" ]; then
+    CARGO_TARGET_DIR=$(cargo metadata --no-deps --format-version 1 | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
+    export CARGO_TARGET_DIR
+fi
+
+# Part of cargo's fingerprint: where one command has them, all must, or what is written in C is compiled again.
+if command -v ccache >/dev/null; then
+    export CC="ccache cc" CXX="ccache c++"
+fi
+
+# Property tests draw the same cases in every run, unless the caller selects another seed.
+export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
+
+# For programs that are only tested, and are compiled beside those that run: few optimizations take half the time. Nodes under
+# test wait for most of theirs, and unit tests are short.
+caucus_quick=(--features caucus/planted)
+for caucus_crate in caucus caucus-{accounts,api,client,engine,node,peer,placement,planted,raft,router,sdk,shard,tls} \
+    caucus-{bench,cli,import,server} caucus-{access,console,etcd,etcd-server,frontend,http,recipes,zookeeper,zookeeper-server}; do
+    caucus_quick+=(--config "profile.release.package.$caucus_crate.opt-level=0")
+done
+# Debug assertions slow unoptimized code further, so only the crates that contain one enable them. A tidy test checks this list.
+for caucus_crate in caucus-{etcd,placement,raft,router}; do
+    caucus_quick+=(--config "profile.release.package.$caucus_crate.debug-assertions=true")
+done
