@@ -1,5 +1,5 @@
 // @ts-check
-/** A cluster of real nodes on this machine, with ports that the system has free. */
+/** Starts a local cluster of real nodes on free ports. */
 
 import { spawn } from 'node:child_process';
 import { randomInt } from 'node:crypto';
@@ -15,7 +15,7 @@ const ATTEMPTS = 5;
 const [PORT_MIN, PORT_MAX] = [31_200, 32_700];
 const MOVED_A_SECOND = 65_536;
 
-/** Listens, and gives what closes it again; nothing if the port is taken. @param {number} port */
+/** Binds a port and returns the server, or `null` if the port is in use. @param {number} port */
 async function taken(port) {
   const server = createServer();
   server.listen(port, '127.0.0.1');
@@ -27,7 +27,7 @@ async function taken(port) {
   }
 }
 
-/** The first of the ports that `caucus dev` wants: three for each node, ten apart. */
+/** Finds a base port for `caucus dev`, which needs three ports per node, with the nodes ten apart. */
 async function freePort() {
   for (;;) {
     const base = randomInt(PORT_MIN, PORT_MAX);
@@ -52,17 +52,19 @@ export async function start(program) {
       join(data, `${attempt}`),
       '--parent',
       `${process.pid}`,
-      // Slow enough to be seen.
+      // Throttle moves so that their progress is visible.
       '--set',
       `balance.bytes_per_second=${MOVED_A_SECOND}`,
     ];
     const dev = spawn(program, args, { stdio: ['ignore', 'pipe', 'pipe'] });
     // Unlike 'exit', 'close' follows the last output, which decides on a retry.
     const ended = once(dev, 'close');
-    let told = '';
+    let output = '';
     let errors = '';
     dev.stderr.on('data', (text) => (errors += text));
-    const ready = new Promise((resolve) => dev.stdout.on('data', (text) => (told += text).includes('ready ') && resolve(true)));
+    const ready = new Promise((resolve) =>
+      dev.stdout.on('data', (text) => (output += text).includes('ready ') && resolve(true)),
+    );
     const stop = async () => {
       if (dev.exitCode === null) dev.kill('SIGINT');
       await ended;
@@ -71,9 +73,9 @@ export async function start(program) {
     if (await Promise.race([ready, ended.then(() => false)])) {
       return { stop, nodes: Array.from({ length: NODES }, (_, node) => `http://127.0.0.1:${port + 10 * node}`) };
     }
-    // Somebody took a port since we looked.
+    // Another process bound one of the ports after the check.
     if (attempt < ATTEMPTS && errors.includes('in use')) continue;
     await stop();
-    throw new Error(`the nodes didn't start:\n${errors}`);
+    throw new Error(`the nodes failed to start:\n${errors}`);
   }
 }

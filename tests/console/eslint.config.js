@@ -7,7 +7,7 @@ export default [
   js.configs.recommended,
   { rules: { 'max-lines': ['error', 600], eqeqeq: 'error', 'no-var': 'error', 'prefer-const': 'error' } },
   { files: console, languageOptions: { globals: globals.browser } },
-  // What the page's policy forbids isn't written either.
+  // Reject code that the page's content security policy forbids.
   {
     files: console,
     rules: {

@@ -1,5 +1,7 @@
-/** etcd's client for Node.js, as a user through TLS: node etcd3.js ENDPOINTS CA USER:PASSWORD OTHER:PASSWORD. The other one may only
- * read and write below /own/. */
+/**
+ * Tests the Node.js etcd client with TLS and authentication. Usage: node etcd3.js ENDPOINTS CA USER:PASSWORD OTHER:PASSWORD.
+ * The second user may only read and write under /own/.
+ */
 
 import { deepEqual, equal, rejects } from 'node:assert/strict';
 import { readFileSync } from 'node:fs';

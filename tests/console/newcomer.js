@@ -1,7 +1,7 @@
 // @ts-check
 /**
- * The way of a newcomer through the console, in a real browser, on real nodes: puts a key and sees it arrive on another
- * page, adds a group and watches keys go there, rolls a configuration back.
+ * An end-to-end test of the console in a real browser against real nodes. It writes a key and sees it on another page, adds a
+ * group and watches the rebalance, and rolls back a configuration entry.
  *
  * `newcomer.js CAUCUS [CHROMIUM]`
  */
@@ -14,14 +14,14 @@ import { chromium } from 'playwright-core';
 
 import { start } from './cluster.js';
 
-/** For what takes a cluster on a busy machine its time. */
-const PATIENCE = 120_000;
-/** Markup that would tell on itself. */
+/** The timeout of each wait, long enough for a cluster on a busy machine. */
+const TIMEOUT_MS = 120_000;
+/** Markup with a visible effect if it is ever injected. */
 const HOSTILE = '<img src=x onerror="document.title=1"><b>hello</b>';
 
 /** @typedef {import('playwright-core').Page} Page */
 
-/** Whatever the browser complained about: a script, or what the page's policy forbids. @type {string[]} */
+/** The errors that the browser reported: script errors and content security policy violations. @type {string[]} */
 const complaints = [];
 /** The HTTP statuses that the current step provokes. @type {Set<number>} */
 const provoked = new Set();
@@ -45,10 +45,10 @@ function checkStatus(response) {
   complaints.push(`${method} ${response.url()}: ${status}`);
 }
 
-/** A window of its own: browsers draw what is behind another one once a second. @param {string} address */
+/** Opens a page in its own window, because browsers throttle background tabs. @param {string} address */
 async function open(address) {
   const page = await (await browser.newContext()).newPage();
-  page.setDefaultTimeout(PATIENCE);
+  page.setDefaultTimeout(TIMEOUT_MS);
   page.on('pageerror', (error) => complaints.push(String(error)));
   page.on('console', (message) => {
     // The message of a failed request lacks the method, so `checkStatus` judges the response instead.
@@ -64,7 +64,7 @@ async function open(address) {
   return page;
 }
 
-/** Says yes in the dialog that asks. @param {Page} page @param {string} word */
+/** Confirms the open dialog. @param {Page} page @param {string} word */
 async function agree(page, word) {
   await page.getByRole('dialog').getByRole('button', { name: word, exact: true }).click();
 }
@@ -76,7 +76,7 @@ async function sees(page, text) {
 
 /** Waits for a transient text, such as a notice, which may already have disappeared. @param {RegExp} text */
 async function saw(text) {
-  const deadline = performance.now() + PATIENCE;
+  const deadline = performance.now() + TIMEOUT_MS;
   while (![...displayed].some((line) => text.test(line))) {
     assert.ok(performance.now() < deadline, `${text} was never displayed`);
     await sleep(50);
@@ -85,7 +85,7 @@ async function saw(text) {
 
 /** Sends an idempotent request, and repeats it while the cluster is unavailable. @param {string} url @param {RequestInit} init */
 async function send(url, init) {
-  const deadline = performance.now() + PATIENCE;
+  const deadline = performance.now() + TIMEOUT_MS;
   for (;;) {
     const response = await fetch(url, { ...init, headers: { ...init.headers, connection: 'close' } });
     const body = await response.text();
@@ -110,7 +110,7 @@ async function putsAKey(page, other) {
   assert.equal(await other.locator('main img, main b').count(), 0, 'a value became markup');
 }
 
-/** Somebody else is faster, and nothing of theirs is lost. @param {Page} page @param {string} node */
+/** A concurrent write wins, and the editor does not overwrite it. @param {Page} page @param {string} node */
 async function editsAKey(page, node) {
   await page.getByRole('button', { name: 'Edit' }).click();
   await page.locator('textarea').fill('mine');
@@ -124,7 +124,7 @@ async function editsAKey(page, node) {
   provoked.delete(412);
 }
 
-/** Enough for moves to take some seconds; each directory is in one vnode. @param {string} node */
+/** Writes enough data for moves to take a few seconds. Each directory maps to one vnode. @param {string} node */
 async function fill(node) {
   // The rate limit of moves counts compressed bytes, so the value must not compress.
   const value = randomBytes(15_000).toString('base64');
@@ -140,12 +140,12 @@ async function addsAGroup(page, other, node) {
   await other.getByRole('link', { name: 'Ring' }).click();
   await other.getByRole('img', { name: /The ring: group 1/ }).waitFor();
   await page.getByRole('link', { name: 'Rebalancing' }).click();
-  await sees(page, 'Nothing moves.');
+  await sees(page, 'No moves in progress.');
   await page.getByRole('button', { name: 'Add' }).click();
   await agree(page, 'Add');
   await saw(/A group was added\./);
-  await saw(/\d+ vnodes have yet to move/);
-  await sees(page, 'Nothing moves.');
+  await saw(/\d+ vnodes left to move/);
+  await sees(page, 'No moves in progress.');
   await other.getByRole('img', { name: /group 4 2\d\.\d%/ }).waitFor();
 }
 
@@ -169,11 +169,11 @@ async function rollsBack(page) {
   await value.getByText('"size": 9').waitFor();
   await page.getByRole('button', { name: 'Roll back to version 1' }).click();
   await agree(page, 'Roll back');
-  await saw(/that is version 3/);
+  await saw(/published as version 3/);
   await value.getByText('"size": 5').waitFor();
 }
 
-/** Rights are checked from now on, and whoever was looking has to say who they are. @param {Page} page @param {string} node */
+/** Enables authentication, after which the open page must prompt for credentials. @param {Page} page @param {string} node */
 async function signsIn(page, node) {
   const put = async (/** @type {string} */ path, /** @type {object} */ body) => {
     const headers = { 'content-type': 'application/json' };
@@ -189,7 +189,7 @@ async function signsIn(page, node) {
   await dialog.locator('input[name=user]').fill('root');
   await dialog.locator('input[name=password]').fill('wrong');
   await agree(page, 'Sign in');
-  await dialog.getByText('is wrong').waitFor();
+  await dialog.getByText('invalid user name or password').waitFor();
   await dialog.locator('input[name=password]').fill('secret');
   const refreshed = page.waitForResponse((response) => response.url().endsWith('/v1/cluster') && response.ok());
   await Promise.all([refreshed, agree(page, 'Sign in')]);
@@ -211,8 +211,8 @@ try {
   /** @type {[string, () => Promise<void>][]} */
   const steps = [
     ['puts a key, and sees it arrive through another node', () => putsAKey(page, other)],
-    ['edits it while somebody else does', () => editsAKey(page, cluster.nodes[2])],
-    ['adds a group, and watches the ring until it is even', () => addsAGroup(page, other, cluster.nodes[2])],
+    ['edits the key during a concurrent write', () => editsAKey(page, cluster.nodes[2])],
+    ['adds a group, and watches the ring until it is balanced', () => addsAGroup(page, other, cluster.nodes[2])],
     ['rolls a configuration back', () => rollsBack(page)],
     ['signs in', () => other.close().then(() => signsIn(page, cluster.nodes[2]))],
   ];

@@ -1,37 +1,37 @@
 // @ts-check
-/** Parts of the console that need no browser. */
+/** Unit tests for the console modules that need no browser. */
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
 import { field, percent, shown, textOf } from '../../router/frontend/src/console/assets/bytes.js';
 import { diff } from '../../router/frontend/src/console/assets/diff.js';
-import { Written, pretty, read } from '../../router/frontend/src/console/assets/exact.js';
+import { RawJson, pretty, read } from '../../router/frontend/src/console/assets/exact.js';
 import { parse, quantile } from '../../router/frontend/src/console/assets/metrics.js';
 
-test('values keep all that was written', () => {
+test('raw JSON values are preserved exactly', () => {
   const value = '{"b": 12345678901234567890123, "a": [1.10, "]\\"}"], "1": null}';
   const found = read(`{"items":[{"key":"/a","value":${value} ,"revision":7},{"value":-0.50}],"more":false,"none":{}}`, [
     'value',
   ]);
   assert.deepEqual(
     found.items.map((/** @type {any} */ item) => item.value),
-    [new Written(value), new Written('-0.50')],
+    [new RawJson(value), new RawJson('-0.50')],
   );
   assert.equal(found.items[0].revision, 7);
   assert.equal(found.more, false);
   assert.throws(() => read('{"value": [1, 2', ['value']));
 });
 
-test('JSON is laid out and nothing else', () => {
+test('pretty-printing changes only whitespace', () => {
   for (const json of ['{"a":[1,{},[],"x, {y"],"b":{"c":null}}', '[]', '"a"', '-1']) {
     assert.equal(pretty(json), JSON.stringify(JSON.parse(json), null, 2));
   }
   assert.equal(pretty('[1.10]'), '[\n  1.10\n]');
 });
 
-test('both texts can be made from their difference', () => {
-  // A small generator, so that each run is the same.
+test('both texts can be reconstructed from their diff', () => {
+  // A seeded generator keeps the test deterministic.
   let seed = 7;
   const next = (/** @type {number} */ below) => {
     seed = (seed * 48271) % 2147483647;
@@ -58,7 +58,7 @@ test('keys are bytes', () => {
   assert.equal(percent(field({ key: '/é ?' }, 'key')), '%2F%C3%A9%20%3F');
 });
 
-test('metrics are read as Prometheus writes them', () => {
+test('metrics are parsed from the Prometheus text format', () => {
   const text = '# HELP a_total x\na_total{route="/v1/kv/{key}",code="200"} 12\na_total_more{x="1"} 3\nb{le="+Inf"} 5\n';
   assert.deepEqual(parse(text, ['a_total']), [{ name: 'a_total', labels: { route: '/v1/kv/{key}', code: '200' }, value: 12 }]);
   const buckets = new Map([

@@ -1,13 +1,13 @@
 // @ts-check
-/** What the cluster has saved of itself. */
+/** The page of scheduled backups. */
 
 import { curl, get } from './api.js';
 import { every } from './page.js';
-import { badge, moment, same, size, table } from './ui.js';
+import { badge, moment, cliHint, size, table } from './ui.js';
 import { h, patch } from './view.js';
 
 const EVERY_MS = 10_000;
-/** More than so many intervals without a backup are too many. */
+/** Backups are overdue after this many intervals without one. */
 const LATE = 3;
 
 /** @param {import('./page.js').Page} page */
@@ -15,34 +15,34 @@ export async function show(page) {
   await every(page, EVERY_MS, async () => patch(page.root, draw(await get('/v1/backups', page.signal))));
 }
 
-/** @param {any} answer */
+/** @param {any} response */
 function draw({ place, every_minutes: minutes, backups, cluster, failure }) {
   if (!place) {
     return [
       h(
         'p',
         null,
-        'Nodes make no backups by themselves: none has a place for them in its configuration (',
+        'Scheduled backups are disabled: no node has a backup destination in its configuration (',
         h('code', null, '[backup]'),
         ').',
       ),
-      same('caucus backup create /backups/caucus'),
+      cliHint('caucus backup create /backups/caucus'),
     ];
   }
   const isOwn = (/** @type {any} */ backup) => !cluster || backup.cluster === cluster;
   const newest = backups.filter(isOwn).at(-1);
   const age = newest ? Date.now() - Date.parse(newest.time) : Infinity;
-  const timely = age > LATE * minutes * 60_000 ? badge('late', 'bad') : badge('in time', 'good');
+  const timely = age > LATE * minutes * 60_000 ? badge('overdue', 'bad') : badge('on schedule', 'good');
   const state = failure ? badge('failing', 'bad') : timely;
   const cause = failure ? ` The last attempt failed: ${failure}` : '';
   return [
     h('p', null, state, ` Every ${minutes} minutes an incremental backup is written to `, h('code', null, place), '.', cause),
     table(
-      'Newest first. The store can be restored as of any revision from the first to the last',
+      'Newest first. You can restore to any revision between the first and the last backup',
       [
         { head: 'Time', cell: (backup) => moment(Date.parse(backup.time)) },
-        { head: 'Cluster', cell: (backup) => (isOwn(backup) ? 'this one' : backup.cluster.slice(0, 8)) },
-        { head: 'Holds', cell: (backup) => (backup.kind === 'full' ? 'everything' : 'changes') },
+        { head: 'Cluster', cell: (backup) => (isOwn(backup) ? 'this cluster' : backup.cluster.slice(0, 8)) },
+        { head: 'Type', cell: (backup) => (backup.kind === 'full' ? 'full' : 'incremental') },
         { head: 'Up to revision', isNumber: true, cell: (backup) => backup.revision },
         { head: 'Entries', isNumber: true, cell: (backup) => backup.entries },
         { head: 'Size', isNumber: true, cell: (backup) => size(backup.stored_bytes) },
@@ -50,8 +50,8 @@ function draw({ place, every_minutes: minutes, backups, cluster, failure }) {
       ],
       backups.slice(-200).reverse(),
       (backup) => backup.backup,
-      'There is none yet.',
+      'No backups yet.',
     ),
-    same(`caucus backup list ${place}`, curl('/v1/backups')),
+    cliHint(`caucus backup list ${place}`, curl('/v1/backups')),
   ];
 }

@@ -1,5 +1,5 @@
 // @ts-check
-/** Keys and values are bytes: to text and back, without losing any. */
+/** Lossless conversions between bytes (keys and values) and text. */
 
 /** @typedef {Uint8Array<ArrayBuffer>} Bytes */
 
@@ -10,7 +10,7 @@ export function utf8(text) {
   return new TextEncoder().encode(text);
 }
 
-/** The text that the bytes are; `null` if they aren't UTF-8. @param {Uint8Array} bytes */
+/** Decodes bytes as UTF-8. Returns `null` if they are invalid. @param {Uint8Array} bytes */
 export function textOf(bytes) {
   try {
     return new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(bytes);
@@ -33,14 +33,14 @@ export function toBase64(bytes) {
   return btoa(binary);
 }
 
-/** For a query or a path. @param {Uint8Array} bytes */
+/** Percent-encodes bytes for a query or a path. @param {Uint8Array} bytes */
 export function percent(bytes) {
   const text = textOf(bytes);
   if (text !== null) return encodeURIComponent(text);
   return Array.from(bytes, (byte) => `%${byte.toString(16).padStart(2, '0')}`).join('');
 }
 
-/** For people: the text, or the bytes with escapes. @param {Uint8Array} bytes */
+/** Formats bytes for display: as text if they are UTF-8, otherwise with escapes. @param {Uint8Array} bytes */
 export function shown(bytes) {
   const text = textOf(bytes);
   if (text !== null) return text;
@@ -48,7 +48,7 @@ export function shown(bytes) {
   return Array.from(bytes, (byte) => (byte >= 0x20 && byte < 0x7f ? String.fromCharCode(byte) : escaped(byte))).join('');
 }
 
-/** Sixteen bytes a line, with their letters beside them. @param {Uint8Array} bytes */
+/** Returns a hex dump with 16 bytes per line and an ASCII column. @param {Uint8Array} bytes */
 export function hex(bytes) {
   const lines = [];
   for (let at = 0; at < Math.min(bytes.length, SHOWN_HEX); at += 16) {
@@ -61,7 +61,12 @@ export function hex(bytes) {
   return lines.join('\n');
 }
 
-/** The field `name` of a message, or `name64`. @param {any} object @param {string} name @returns {Bytes} */
+/**
+ * Returns the bytes of a message's field `name`, or of its base64 form `name64`.
+ * @param {any} object
+ * @param {string} name
+ * @returns {Bytes}
+ */
 export function field(object, name) {
   const encoded = object[`${name}64`];
   return typeof encoded === 'string' ? fromBase64(encoded) : utf8(object[name] ?? '');

@@ -1,5 +1,5 @@
 // @ts-check
-/** Lines over time. */
+/** Time series charts. */
 
 import { h } from './view.js';
 
@@ -8,7 +8,7 @@ const [LEFT, RIGHT, TOP, BOTTOM] = [52, 8, 12, 24];
 
 /** @typedef {{name: string, kind: string, values: number[]}} Line */
 
-/** A round number that is no less. @param {number} value */
+/** Rounds a value up to a round number for the axis. @param {number} value */
 function round(value) {
   const power = 10 ** Math.floor(Math.log10(value));
   return power * ([1, 2, 4, 6, 8, 10].find((step) => step * power >= value) ?? 10);
@@ -18,8 +18,8 @@ function round(value) {
  * @param {string} title
  * @param {number[]} times
  * @param {Line[]} lines
- * @param {(value: number) => string} word how a value is written
- * @param {number} span milliseconds from the left to the right
+ * @param {(value: number) => string} word formats a value
+ * @param {number} span the width of the time axis in milliseconds
  */
 export function chart(title, times, lines, word, span) {
   const most = Math.max(0, ...lines.flatMap((line) => line.values.filter(Number.isFinite)));

@@ -1,17 +1,17 @@
 // @ts-check
-/** Nodes, groups, and what is wrong with them. */
+/** The cluster page: health, nodes and groups. */
 
 import { curl, get } from './api.js';
 import { colour } from './colours.js';
 import { every, to } from './page.js';
-import { Pager, badge, percentage, same, size, table } from './ui.js';
+import { Pager, badge, percentage, cliHint, size, table } from './ui.js';
 import { h, patch } from './view.js';
 
 const REFRESH = 1_000;
-/** What the status means. @type {Record<string, ['good' | 'warn' | 'bad', string]>} */
+/** The style and explanation of each health status. @type {Record<string, ['good' | 'warn' | 'bad', string]>} */
 const STATES = {
-  healthy: ['good', 'Nothing is wrong.'],
-  degraded: ['warn', 'All requests are served, but something is to be done.'],
+  healthy: ['good', 'No problems detected.'],
+  degraded: ['warn', 'All requests are served, but the cluster needs attention.'],
   unavailable: ['bad', 'Some requests fail.'],
 };
 
@@ -29,7 +29,7 @@ export async function show({ root, signal, ...page }) {
       health(cluster),
       h('section', null, h('h2', null, 'Nodes'), nodes(cluster)),
       h('section', null, h('h2', null, 'Groups'), groups(cluster, pager)),
-      same('caucus cluster', curl('/v1/cluster')),
+      cliHint('caucus cluster', curl('/v1/cluster')),
     );
   await every({ root, signal, ...page }, REFRESH, async () => {
     const [all, placement] = await Promise.all([get('/v1/cluster', signal), get('/v1/groups/0', signal)]);
@@ -46,7 +46,7 @@ function health({ status, problems, ...cluster }) {
       'li',
       { class: `box ${STATES[found.status]?.[0]}` },
       h('strong', null, found.problem),
-      h('div', null, 'What to do: ', found.advice),
+      h('div', null, 'Remedy: ', found.advice),
     );
   return h(
     'section',
@@ -60,7 +60,7 @@ function health({ status, problems, ...cluster }) {
       fact('groups', cluster.groups.length),
       fact('vnodes', cluster.vnodes),
       fact('epoch', cluster.epoch),
-      fact('level', cluster.level),
+      fact('format level', cluster.level),
     ),
   );
 }
@@ -77,12 +77,12 @@ function nodes({ nodes }) {
   return table(
     'Nodes',
     [
-      { head: 'Node', cell: (node) => [node.node, node.client_address === location.host && h('small', null, ' this one')] },
+      { head: 'Node', cell: (node) => [node.node, node.client_address === location.host && h('small', null, ' this node')] },
       { head: 'State', cell: (node) => badge(node.state, kind(node)) },
-      { head: 'Clients', cell: (node) => consoleOf(node.client_address) },
+      { head: 'Client address', cell: (node) => consoleOf(node.client_address) },
       { head: 'Zone', cell: (node) => node.zone || '–' },
       { head: 'Replicas', isNumber: true, cell: (node) => node.replicas },
-      { head: 'Leads', isNumber: true, cell: (node) => node.leads },
+      { head: 'Leaders', isNumber: true, cell: (node) => node.leads },
       { head: 'Disk', isNumber: true, cell: (node) => size(node.disk_bytes) },
       { head: 'Free', isNumber: true, cell: (node) => size(node.free_bytes) },
       { head: 'Release', cell: (node) => node.release ?? '–' },
@@ -92,7 +92,7 @@ function nodes({ nodes }) {
   );
 }
 
-/** The console of another node. @param {string} address */
+/** Returns a link to the console of another node. @param {string} address */
 function consoleOf(address) {
   const url = `http://${address}/console`;
   return address && URL.canParse(url) ? h('a', { href: url }, address) : address || '–';
@@ -107,16 +107,16 @@ function groups({ groups, placement }, pager) {
       'Groups',
       [
         { head: 'Group', cell: (group) => [swatch(group.group), group.group === 0 ? 'placement' : group.group] },
-        { head: 'State', cell: (group) => (group.change ? 'gets other replicas' : group.state) },
+        { head: 'State', cell: (group) => (group.change ? 'changing membership' : group.state) },
         { head: 'Leader', cell: (group) => leader(group) },
         { head: 'Share', isNumber: true, cell: (group) => (group.group === 0 ? '–' : percentage(group.arc_share)) },
-        { head: 'Replicas: entries behind', cell: (group) => group.replicas.map(replica) },
+        { head: 'Replica lag (entries)', cell: (group) => group.replicas.map(replica) },
       ],
       rows,
       (group) => group.group,
     ),
     controls,
-    h('p', null, h('a', { href: to('rebalancing') }, 'More groups or fewer')),
+    h('p', null, h('a', { href: to('rebalancing') }, 'Add or remove groups')),
   ];
 }
 
@@ -132,7 +132,7 @@ function leader(group) {
 
 /** @param {any} replica */
 function replica({ node, behind, stopped, role }) {
-  const told = stopped ? `stopped: ${stopped}` : behind === null || behind === undefined ? 'not known' : String(behind);
+  const lag = stopped ? `stopped: ${stopped}` : behind === null || behind === undefined ? 'unknown' : String(behind);
   const learner = role && role !== 'voter' ? ` (${role})` : '';
-  return h('span', { class: `replica ${stopped ? 'bad' : ''}` }, `node ${node}${learner}: ${told}`);
+  return h('span', { class: `replica ${stopped ? 'bad' : ''}` }, `node ${node}${learner}: ${lag}`);
 }

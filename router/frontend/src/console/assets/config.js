@@ -1,11 +1,11 @@
 // @ts-check
-/** Configuration by path. */
+/** The configuration page: browses entries by path. */
 
 import { configPath, curl, get, getExact, quoted } from './api.js';
 import { enter } from './editor.js';
 import { ConfigView } from './version.js';
 import { every, to } from './page.js';
-import { same, table } from './ui.js';
+import { cliHint, table } from './ui.js';
 import { brief, valueOf } from './value.js';
 import { h, patch } from './view.js';
 
@@ -44,11 +44,11 @@ export async function show(page) {
           h(
             'section',
             { 'aria-label': path ?? 'New value' },
-            h('a', { class: 'back', href: to('config', { in: below ?? '' }) }, 'All values here'),
+            h('a', { class: 'back', href: to('config', { in: below ?? '' }) }, 'Back to the list'),
             view.drawn(),
           ),
       ),
-      same(`caucus config list ${quoted(below ?? 'app/')}`, curl(below === null ? '/v1/config' : configPath(below))),
+      cliHint(`caucus config list ${quoted(below ?? 'app/')}`, curl(below === null ? '/v1/config' : configPath(below))),
     );
   };
   const view = path || isNew ? new ConfigView(path, below ?? '', signal, draw) : null;
@@ -86,7 +86,7 @@ function namespaces(listed, after) {
       [{ head: 'Namespace', cell: ({ name }) => h('a', { href: to('config', { in: `${name}/` }) }, name) }],
       names.map((/** @type {string} */ name) => ({ name })),
       ({ name }) => name,
-      'Nothing is published yet.',
+      'No configuration has been published yet.',
     ),
     pages(to('config'), listed.more && to('config', { after: names.at(-1) }), after),
   ];
@@ -112,7 +112,7 @@ function values({ entries, more }, below, after, path) {
       ],
       entries,
       (entry) => entry.path,
-      'Nothing is published here.',
+      'No values under this path.',
     ),
     pages(to('config', { in: below }), more && to('config', { in: below, after: entries.at(-1)?.path }), after),
   ];

@@ -1,16 +1,16 @@
 // @ts-check
-/** What differs between two texts, by lines. */
+/** Line-based diffs. */
 
 import { h } from './view.js';
 
-/** Beyond so many steps the texts have too little in common to be worth the time. */
+/** The maximum edit distance to search. Beyond it, the differing part is shown as replaced entirely. */
 const STEPS = 600;
-/** Equal lines that are shown around a difference. */
+/** The number of context lines around each change. */
 const AROUND = 3;
 
 /** @typedef {{kind: ' ' | '-' | '+', text: string}} Line */
 
-/** The shortest way from one to the other (Myers). @param {string} from @param {string} to @returns {Line[]} */
+/** Returns the shortest edit script (Myers' algorithm). @param {string} from @param {string} to @returns {Line[]} */
 export function diff(from, to) {
   const [a, b] = [from.split('\n'), to.split('\n')];
   let begin = 0;
@@ -27,7 +27,7 @@ export function diff(from, to) {
 
 /** @param {string[]} a @param {string[]} b @returns {Line[]} */
 function between(a, b) {
-  /** The furthest line of `a` on each diagonal, after each step. @type {Map<number, number>[]} */
+  /** The furthest line of `a` reached on each diagonal, after each step. @type {Map<number, number>[]} */
   const trace = [];
   let furthest = new Map([[1, 0]]);
   for (let steps = 0; steps <= Math.min(a.length + b.length, STEPS); steps += 1) {
@@ -83,7 +83,7 @@ function back(a, b, trace) {
   return found.reverse();
 }
 
-/** The differences with some lines around each. @param {string} from @param {string} to */
+/** Renders the diff of two texts, with context lines. @param {string} from @param {string} to */
 export function compared(from, to) {
   const all = diff(from, to);
   const near = new Set();
@@ -100,7 +100,7 @@ export function compared(from, to) {
   );
 }
 
-/** A unified difference that somebody else has made. @param {string} text */
+/** Renders a unified diff that the server computed. @param {string} text */
 export function unified(text) {
   if (!text) return h('p', { class: 'quiet' }, 'No difference.');
   const isHead = (/** @type {string} */ line) => /^(---|\+\+\+|@@)/.test(line);

@@ -1,9 +1,9 @@
 // @ts-check
-/** Writes a key: a new one, or one that nobody else has changed since it was read. */
+/** The key editor. It creates a key, or updates one by compare-and-swap on the revision that it read. */
 
-import { Problem, ask, curl, keyPath } from './api.js';
+import { Problem, request, curl, keyPath } from './api.js';
 import { fromBase64, shown, textOf, toBase64, utf8 } from './bytes.js';
-import { labelled, notice, same, sent, words } from './ui.js';
+import { labelled, notice, cliHint, formValues, errorMessage } from './ui.js';
 import { h } from './view.js';
 
 const TYPES = ['text/plain', 'application/json', 'application/vnd.caucus.integer', 'application/octet-stream'];
@@ -12,8 +12,8 @@ const TYPES = ['text/plain', 'application/json', 'application/vnd.caucus.integer
 /** @typedef {{bytes: Bytes, type: string, revision: string, lease: string}} Found */
 
 /**
- * How bytes can stand in a field for text and come back the same. Such fields know one end of lines, and no other bytes
- * than text.
+ * Chooses a representation of the bytes that survives a round trip through a textarea. A textarea normalizes line endings and
+ * holds only text, so the fallback is base64.
  * @param {Bytes} bytes
  */
 export function form(bytes) {
@@ -34,17 +34,17 @@ export function form(bytes) {
 }
 
 /**
- * The fields for a type and a value.
- * @param {{text: string, isBase64: boolean}} value as `form` has it
+ * Renders the form fields for a media type and a value.
+ * @param {{text: string, isBase64: boolean}} value as returned by `form`
  * @param {string} type
- * @param {string[]} types that are proposed
+ * @param {string[]} types the media types to suggest
  */
 export function fields({ text, isBase64 }, type, types) {
   return [
     labelled(
       'Type',
       h('input', { name: 'type', list: 'types', required: true, value: type, spellcheck: 'false' }),
-      'JSON, text and integers are checked',
+      'JSON, text and integers are validated',
     ),
     h(
       'datalist',
@@ -54,19 +54,19 @@ export function fields({ text, isBase64 }, type, types) {
     labelled(
       isBase64 ? 'Value in base64' : 'Value',
       h('textarea', { name: 'value', rows: 12, spellcheck: 'false' }, text),
-      isBase64 ? 'It isn’t text that a browser gives back unchanged, so its bytes stand here' : undefined,
+      isBase64 ? 'A browser cannot edit this value as text without altering it' : undefined,
     ),
   ];
 }
 
-/** Whoever has opened a form goes on in it. */
+/** Moves the focus to the first field of the editor. */
 export function enter() {
   /** @type {HTMLElement | null} */ (document.querySelector('.editor :is(input, textarea)'))?.focus();
 }
 
 export class Editor {
   /**
-   * @param {Found | null} found `null`: the key is a new one
+   * @param {Found | null} found `null` for a new key
    * @param {Bytes} key
    * @param {AbortSignal} signal
    * @param {(key: Bytes) => void} done
@@ -98,8 +98,8 @@ export class Editor {
         'p',
         { class: 'quiet' },
         found
-          ? `It is written if the key is still at revision ${found.revision}.${found.lease ? ` It stays with its lease ${found.lease}.` : ''}`
-          : 'It is written if there is no such key yet.',
+          ? `Saving succeeds only if the key is still at revision ${found.revision}.${found.lease ? ` The key stays attached to lease ${found.lease}.` : ''}`
+          : 'Saving succeeds only if the key does not exist yet.',
       ),
       h(
         'div',
@@ -107,7 +107,7 @@ export class Editor {
         h('button', { class: 'main' }, 'Save'),
         h('button', { type: 'button', onclick: cancel }, 'Cancel'),
       ),
-      same(
+      cliHint(
         curl(
           '/v1/kv/KEY',
           `-X PUT -H '${found ? `if-match: "${found.revision}"` : 'if-none-match: *'}' -H 'content-type: TYPE' -d VALUE`,
@@ -118,26 +118,26 @@ export class Editor {
 
   /** @param {SubmitEvent} event */
   async save(event) {
-    const typed = sent(event);
+    const typed = formValues(event);
     const { found } = this;
     const key = found ? this.key : utf8(typed.key);
     try {
       const lease = found?.lease ? `lease=${encodeURIComponent(found.lease)}` : '';
       /** @type {Record<string, string>} */
       const condition = found ? { 'if-match': `"${found.revision}"` } : { 'if-none-match': '*' };
-      const answer = await ask(keyPath(key, lease), {
+      const response = await request(keyPath(key, lease), {
         method: 'PUT',
         body: this.form.read(typed.value),
         headers: { 'content-type': typed.type, ...condition },
       });
-      notice(`${shown(key)} was written at revision ${(await answer.json()).revision}.`);
+      notice(`${shown(key)} was written at revision ${(await response.json()).revision}.`);
       this.done(key);
     } catch (error) {
       const isOther = error instanceof Problem && error.code === 'condition_failed';
       const more = found
-        ? 'Somebody has changed it meanwhile. Copy what you typed, cancel, and edit it as it is now.'
-        : 'There is such a key already.';
-      notice(isOther ? `${words(error)} ${more}` : words(error), true);
+        ? 'Another client has modified the key. Copy your changes, cancel, and edit the current value.'
+        : 'The key already exists.';
+      notice(isOther ? `${errorMessage(error)} ${more}` : errorMessage(error), true);
     }
   }
 }

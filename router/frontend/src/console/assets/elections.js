@@ -1,16 +1,16 @@
 // @ts-check
-/** Who leads, and who would be next. */
+/** The elections page: leaders and waiting candidates. */
 
 import { change, curl, getExact, quoted, segment } from './api.js';
 import { field, shown } from './bytes.js';
 import { to } from './page.js';
 import { roster } from './roster.js';
-import { act, same, table } from './ui.js';
+import { act, cliHint, table } from './ui.js';
 import { brief, valueOf } from './value.js';
 import { h } from './view.js';
 
 /** @param {any} candidate */
-const says = (candidate) => brief(valueOf(candidate)) || `lease ${candidate.lease}`;
+const candidateLabel = (candidate) => brief(valueOf(candidate)) || `lease ${candidate.lease}`;
 
 /** @param {import('./page.js').Page} page */
 export function show(page) {
@@ -19,13 +19,13 @@ export function show(page) {
     one: 'Election',
     many: 'elections',
     columns: [
-      { head: 'Leader', cell: ({ candidates }) => (candidates[0] ? says(candidates[0]) : 'nobody') },
+      { head: 'Leader', cell: ({ candidates }) => (candidates[0] ? candidateLabel(candidates[0]) : 'none') },
       { head: 'Waiting', isNumber: true, cell: ({ candidates }) => Math.max(0, candidates.length - 1) },
     ],
     load: (name, signal) => getExact(`/v1/elections/${segment(name)}`, ['value'], signal),
     detail,
-    none: same('caucus elect scheduler -- scheduler --serve'),
-    commands: same(curl('/v1/elections')),
+    none: cliHint('caucus elect scheduler -- scheduler --serve'),
+    commands: cliHint(curl('/v1/elections')),
   });
 }
 
@@ -35,32 +35,36 @@ function detail(name, { candidates }, reload) {
     h(
       'button',
       { type: 'button', class: 'small danger', onclick: () => void resign(name, leader, reload) },
-      'Let the next one lead',
+      'Force resignation',
     );
   return [
     table(
-      'Candidates in their order; the first one leads',
+      'Candidates in order; the first is the leader',
       [
-        { head: 'Says', cell: says },
+        { head: 'Value', cell: candidateLabel },
         { head: 'Token', isNumber: true, cell: (candidate) => candidate.token },
         { head: 'Lease', cell: (candidate) => h('a', { href: to('leases', { lease: candidate.lease }) }, candidate.lease) },
-        { head: 'Change', cell: (candidate) => (candidate === candidates[0] ? button(candidate) : '–') },
+        { head: 'Actions', cell: (candidate) => (candidate === candidates[0] ? button(candidate) : '–') },
       ],
       candidates.slice(0, 200),
       (candidate) => candidate.token,
-      'Nobody leads.',
+      'No leader.',
     ),
-    same(`caucus elect ${quoted(name)} --leader`, curl(`/v1/elections/${encodeURIComponent(name)}`)),
+    cliHint(`caucus elect ${quoted(name)} --leader`, curl(`/v1/elections/${encodeURIComponent(name)}`)),
   ];
 }
 
 /** @param {string} name @param {any} leader @param {() => void} reload */
 async function resign(name, leader, reload) {
   const key = shown(field(leader, 'key'));
-  const text = h('p', null, `${says(leader)} leads no more, and isn’t asked. The next candidate gets a higher token.`);
-  await act({ title: `End this leadership of ${name}?`, text, yes: 'End it', isDanger: true }, async () => {
+  const text = h(
+    'p',
+    null,
+    `${candidateLabel(leader)} loses leadership without its consent. The next candidate gets a higher fencing token.`,
+  );
+  await act({ title: `Force the leader of ${name} to resign?`, text, yes: 'Force resignation', isDanger: true }, async () => {
     await change('POST', `/v1/elections/${segment(name)}/resign`, { key, token: leader.token });
-    return 'The next candidate leads.';
+    return 'Leadership has passed to the next candidate, if there is one.';
   });
   reload();
 }

@@ -1,11 +1,11 @@
 // @ts-check
 /**
- * JSON whose values stay as they were written. Numbers of browsers have 53 bits, and those of users may have more: what
- * stands under the names of values isn't read, but kept as text.
+ * A JSON parser that preserves values exactly. JavaScript numbers have 53 bits of precision and user data may need more, so
+ * selected members are kept as text instead of being parsed.
  */
 
-/** JSON as somebody wrote it. */
-export class Written {
+/** Unparsed JSON text. */
+export class RawJson {
   /** @param {string} json */
   constructor(json) {
     this.json = json;
@@ -15,7 +15,7 @@ export class Written {
 const TOKEN = /\s*("[^"\\]*(?:\\.[^"\\]*)*"|[{}[\],:]|[^\s{}[\],:"]+)/gy;
 
 /**
- * Reads JSON. Members with one of these names are `Written`.
+ * Parses JSON. Members with one of the given names are returned as `RawJson`.
  * @param {string} text
  * @param {string[]} names
  * @returns {any}
@@ -24,11 +24,11 @@ export function read(text, names) {
   const tokens = new RegExp(TOKEN);
   const next = () => {
     const found = tokens.exec(text);
-    if (!found) throw new SyntaxError('the answer is cut');
+    if (!found) throw new SyntaxError('the response is truncated');
     return found[1];
   };
 
-  /** The text of the value that comes next. */
+  /** Consumes the next value and returns its text. */
   const skip = () => {
     const begin = tokens.lastIndex;
     let depth = 0;
@@ -37,7 +37,7 @@ export function read(text, names) {
       if (token === '{' || token === '[') depth += 1;
       else if (token === '}' || token === ']') depth -= 1;
     } while (depth > 0);
-    return new Written(text.slice(begin, tokens.lastIndex).trim());
+    return new RawJson(text.slice(begin, tokens.lastIndex).trim());
   };
 
   /** @param {string} token @returns {any} */
@@ -63,7 +63,7 @@ export function read(text, names) {
 }
 
 /**
- * The same JSON, with a line for each part.
+ * Pretty-prints JSON without changing any token.
  * @param {string} json
  */
 export function pretty(json) {

@@ -1,16 +1,16 @@
 // @ts-check
-/** One key: its value, its history, and what can be done with it. */
+/** The detail view of a key: its value, history and actions. */
 
-import { Problem, ask, curl, getExact, keyPath, keyWord } from './api.js';
+import { Problem, request, curl, getExact, keyPath, keyWord } from './api.js';
 import { percent, shown } from './bytes.js';
 import { compared } from './diff.js';
 import { Editor, enter } from './editor.js';
 import { to, withBytes } from './page.js';
-import { act, same, table } from './ui.js';
+import { act, cliHint, table } from './ui.js';
 import { brief, full, lines, valueOf } from './value.js';
 import { h } from './view.js';
 
-/** Changes of a page of history. Values come with them. */
+/** The number of changes per page of history. Each change includes its value. */
 const CHANGES = 20;
 
 /** @typedef {import('./bytes.js').Bytes} Bytes */
@@ -21,13 +21,13 @@ export class KeyView {
     this.key = key;
     this.signal = signal;
     this.draw = draw;
-    /** `null`: there is none. @type {any} */
+    /** The current record, or `null` if the key does not exist. @type {any} */
     this.record = null;
     /** @type {any[]} */
     this.changes = [];
-    /** The revision from which older changes go on. @type {number | undefined} */
+    /** The revision at which the next page of older changes starts. @type {number | undefined} */
     this.below = undefined;
-    /** The change that is compared with the one before it. @type {number | null} */
+    /** The revision of the change that is compared with its predecessor. @type {number | null} */
     this.chosen = null;
     /** @type {Editor | null} */
     this.editor = null;
@@ -66,8 +66,8 @@ export class KeyView {
       h('h2', { class: 'path' }, shown(key)),
       record
         ? [full(valueOf(record)), this.facts(), this.buttons(reload)]
-        : h('p', { role: 'status' }, 'There is no such key now.'),
-      same(...(word ? [`caucus kv get ${word}`] : []), curl(word ? `/v1/kv/${percent(key)}` : keyPath(key))),
+        : h('p', { role: 'status' }, 'The key does not exist.'),
+      cliHint(...(word ? [`caucus kv get ${word}`] : []), curl(word ? `/v1/kv/${percent(key)}` : keyPath(key))),
       this.history(),
     ];
   }
@@ -88,12 +88,12 @@ export class KeyView {
   buttons(reload) {
     const edit = () =>
       act(null, async () => {
-        // The bytes themselves: what is shown has been made readable.
-        const answer = await ask(keyPath(this.key, 'raw'), { signal: this.signal });
+        // Fetch the raw bytes, because the displayed value has been formatted.
+        const response = await request(keyPath(this.key, 'raw'), { signal: this.signal });
         const found = {
-          bytes: new Uint8Array(await answer.arrayBuffer()),
-          type: answer.headers.get('content-type') ?? '',
-          revision: (answer.headers.get('etag') ?? '').replaceAll('"', ''),
+          bytes: new Uint8Array(await response.arrayBuffer()),
+          type: response.headers.get('content-type') ?? '',
+          revision: (response.headers.get('etag') ?? '').replaceAll('"', ''),
           lease: this.record?.lease ?? '',
         };
         const done = () => {
@@ -124,12 +124,12 @@ export class KeyView {
         null,
         'The key ',
         h('code', null, shown(this.key)),
-        ` goes, if it is still at revision ${revision}. Its history stays until it is compacted.`,
+        ` will be deleted if it is still at revision ${revision}. Its history remains until it is compacted.`,
       ),
-      same(...(word ? [`caucus kv del ${word}`] : []), curl(keyPath(this.key), `-X DELETE -H 'if-match: "${revision}"'`)),
+      cliHint(...(word ? [`caucus kv del ${word}`] : []), curl(keyPath(this.key), `-X DELETE -H 'if-match: "${revision}"'`)),
     ];
     const isDone = await act({ title: 'Delete this key?', text, yes: 'Delete', isDanger: true }, async () => {
-      await ask(keyPath(this.key), { method: 'DELETE', headers: { 'if-match': `"${revision}"` } });
+      await request(keyPath(this.key), { method: 'DELETE', headers: { 'if-match': `"${revision}"` } });
       return `${shown(this.key)} was deleted.`;
     });
     if (isDone) reload();
@@ -147,7 +147,7 @@ export class KeyView {
       { open: true },
       h('summary', null, h('h3', null, 'History')),
       table(
-        'Changes, the newest first',
+        'Changes, newest first',
         [
           { head: 'Revision', isNumber: true, cell: (change) => change.revision },
           {
@@ -176,7 +176,7 @@ export class KeyView {
         ],
         this.changes,
         (change) => change.revision,
-        'Nothing is kept.',
+        'No history is retained.',
       ),
       at >= 0 &&
         h(
@@ -187,7 +187,7 @@ export class KeyView {
             null,
             before
               ? `From revision ${before.revision} to ${after.revision}`
-              : `Revision ${after.revision}; nothing before it is kept`,
+              : `Revision ${after.revision}; no earlier history is retained`,
           ),
           compared(before ? lines(valueOf(before)) : '', lines(valueOf(after))),
         ),

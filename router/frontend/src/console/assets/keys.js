@@ -1,18 +1,18 @@
 // @ts-check
-/** Keys by directory, and one of them with all that is known of it. */
+/** The key browser: lists keys by directory and shows the selected key. */
 
 import { curl, get, quoted } from './api.js';
 import { percent, shown, textOf, utf8, field } from './bytes.js';
 import { Editor, enter } from './editor.js';
 import { KeyView } from './key.js';
-import { bytesOf, to, trouble, withBytes } from './page.js';
+import { bytesOf, to, showError, withBytes } from './page.js';
 import { follow } from './stream.js';
-import { labelled, same, sent, streamState } from './ui.js';
+import { labelled, cliHint, formValues, streamState } from './ui.js';
 import { h, patch } from './view.js';
 
-/** Keys of a page: few enough to be drawn at once. */
+/** The number of keys per page: few enough to render at once. */
 const LIMIT = 200;
-/** Changes come in crowds: the list is read again so many milliseconds after the first. */
+/** Changes arrive in bursts, so the list is reloaded this many milliseconds after the first one. */
 const GATHER = 300;
 
 /** @typedef {import('./bytes.js').Bytes} Bytes */
@@ -20,7 +20,7 @@ const GATHER = 300;
 /** @param {import('./page.js').Page} page */
 export async function show(page) {
   const browser = new Browser(page);
-  await browser.load().catch((error) => page.signal.aborted || trouble(error));
+  await browser.load().catch((error) => page.signal.aborted || showError(error));
   if (browser.editor) enter();
   await browser.watch();
 }
@@ -29,7 +29,7 @@ export async function show(page) {
 const listing = (prefix) => `/v1/kv?prefix=${prefix}&delimiter=/&keys_only&limit=${LIMIT}`;
 const ALL = listing('');
 
-/** The directory of a key or of a directory. @param {Bytes} path */
+/** Returns the parent directory of a key or directory. @param {Bytes} path */
 function parent(path) {
   return path.slice(0, path.lastIndexOf(47, path.length - 2) + 1);
 }
@@ -65,7 +65,7 @@ class Browser {
     const [listed] = await Promise.all([get(path, this.signal), this.view?.load()]);
     const { items, prefixes, prefixes64 } = listed;
     if (path === ALL && items.length === 0 && prefixes.length === 1 && !prefixes64) {
-      // All keys are below one directory, nearly always `/`.
+      // All keys share one top-level directory, nearly always `/`, so open it.
       this.dir = utf8(prefixes[0]);
       return this.load();
     }
@@ -73,7 +73,7 @@ class Browser {
     return this.draw();
   }
 
-  /** Shows changes as they come. */
+  /** Refreshes the view when keys change. */
   async watch() {
     let timer = 0;
     const again = () => {
@@ -81,8 +81,8 @@ class Browser {
         timer = 0;
         if (!this.signal.aborted)
           this.load().then(
-            () => trouble(null),
-            (error) => this.signal.aborted || trouble(error),
+            () => showError(null),
+            (error) => this.signal.aborted || showError(error),
           );
       }, GATHER);
     };
@@ -116,16 +116,16 @@ class Browser {
           ),
         this.editor && h('section', { 'aria-label': 'New key' }, this.back(), this.editor.drawn()),
       ),
-      same(
+      cliHint(
         `caucus kv list${this.dir.length ? ` ${quoted(shown(this.dir))}` : ''}`,
         curl(`/v1/kv?prefix=${percent(this.dir)}&keys_only`),
       ),
     );
   }
 
-  /** Where there is room for one thing only. */
+  /** Returns the back link for narrow screens, which show only one pane. */
   back() {
-    return h('a', { class: 'back', href: to('keys', withBytes('dir', this.dir)) }, 'All keys here');
+    return h('a', { class: 'back', href: to('keys', withBytes('dir', this.dir)) }, 'Back to the list');
   }
 
   crumbs() {
@@ -143,14 +143,14 @@ class Browser {
 
   search() {
     const onsubmit = (/** @type {SubmitEvent} */ event) => {
-      location.hash = to('keys', { ...withBytes('dir', this.dir), start: sent(event).start });
+      location.hash = to('keys', { ...withBytes('dir', this.dir), start: formValues(event).start });
     };
     const create = to('keys', { ...withBytes('dir', this.dir), new: 1 });
     return h(
       'form',
       { class: 'row', onsubmit },
       labelled(
-        'Begins with',
+        'Prefix',
         h('input', { name: 'start', type: 'search', value: this.start, autocomplete: 'off', spellcheck: 'false' }),
       ),
       h('button', null, 'Show'),
@@ -159,7 +159,7 @@ class Browser {
   }
 
   list() {
-    if (!this.listed) return h('p', { class: 'quiet' }, 'Reading…');
+    if (!this.listed) return h('p', { class: 'quiet' }, 'Loading…');
     const { items, prefixes, prefixes64, cursor } = this.listed;
     const folded = [
       ...prefixes.map((/** @type {string} */ prefix) => field({ prefix }, 'prefix')),
@@ -186,7 +186,7 @@ class Browser {
         h(
           'p',
           { class: 'box warn' },
-          'These keys belong to locks, topics and the like. Changing them here goes around their rules.',
+          'These keys belong to locks, topics and other recipes. Editing them directly can break the recipes’ guarantees.',
         ),
       h('ul', { class: 'keys' }, folded.map(folder), items.map(leaf)),
       h(

@@ -1,15 +1,15 @@
 // @ts-check
-/** Leases, the time they have left, and the keys that go with them. */
+/** The leases page: remaining TTLs and attached keys. */
 
 import { Problem, change, curl, get } from './api.js';
 import { field, shown } from './bytes.js';
 import { every, to, withBytes } from './page.js';
-import { act, labelled, same, sent, table } from './ui.js';
+import { act, labelled, cliHint, formValues, table } from './ui.js';
 import { h, patch } from './view.js';
 
 const LEASES = 50;
 const REFRESH = 1_000;
-/** Keys of a lease that are shown. */
+/** The maximum number of attached keys to show. */
 const KEYS = 200;
 
 /** @param {import('./page.js').Page} page */
@@ -34,7 +34,7 @@ export async function show(page) {
   };
   const reload = () => void read().catch(() => {});
   const open = (/** @type {SubmitEvent} */ event) => {
-    location.hash = to('leases', { lease: sent(event).lease });
+    location.hash = to('leases', { lease: formValues(event).lease });
   };
   const draw = () =>
     patch(
@@ -49,7 +49,7 @@ export async function show(page) {
             'form',
             { class: 'row', onsubmit: open },
             labelled(
-              'Lease by its id',
+              'Lease ID',
               h('input', { name: 'lease', required: true, pattern: '[0-9a-fA-F]{1,16}', autocomplete: 'off' }),
             ),
             h('button', null, 'Open'),
@@ -66,8 +66,8 @@ export async function show(page) {
                     lease,
                   ),
               },
-              { head: 'Left', cell: left },
-              { head: 'Time', isNumber: true, cell: ({ ttl }) => `${ttl} s` },
+              { head: 'Remaining', cell: left },
+              { head: 'TTL', isNumber: true, cell: ({ ttl }) => `${ttl} s` },
             ],
             listed.leases,
             ({ lease }) => lease,
@@ -89,7 +89,7 @@ export async function show(page) {
             detail(one, reload),
           ),
       ),
-      same('caucus lease list', curl('/v1/leases')),
+      cliHint('caucus lease list', curl('/v1/leases')),
     );
   await every(page, REFRESH, read);
 }
@@ -97,7 +97,10 @@ export async function show(page) {
 /** @param {any} lease */
 function left({ lease, rest, ttl }) {
   const seconds = Math.max(0, Math.round(rest));
-  return [h('meter', { min: 0, max: ttl, value: Math.min(rest, ttl), 'aria-label': `Time left of ${lease}` }), ` ${seconds} s`];
+  return [
+    h('meter', { min: 0, max: ttl, value: Math.min(rest, ttl), 'aria-label': `Remaining TTL of ${lease}` }),
+    ` ${seconds} s`,
+  ];
 }
 
 /** @param {any} lease @param {() => void} reload */
@@ -110,28 +113,28 @@ function detail(lease, reload) {
   };
   return [
     h('p', null, left(lease)),
-    h('h3', null, `${keys.length} keys go with it`),
+    h('h3', null, `${keys.length} attached keys`),
     h('ul', { class: 'keys' }, keys.slice(0, KEYS).map(link)),
-    keys.length > KEYS && h('p', { class: 'quiet' }, `The first ${KEYS}.`),
+    keys.length > KEYS && h('p', { class: 'quiet' }, `Showing the first ${KEYS}.`),
     h(
       'div',
       { class: 'row' },
       h('button', { type: 'button', onclick: () => void renew(lease, reload) }, 'Renew'),
       h('button', { type: 'button', class: 'danger', onclick: () => void revoke(lease, reload) }, 'Revoke'),
     ),
-    same(`caucus lease show ${lease.lease}`, curl(`/v1/leases/${lease.lease}?keys`)),
+    cliHint(`caucus lease show ${lease.lease}`, curl(`/v1/leases/${lease.lease}?keys`)),
   ];
 }
 
 /** @param {any} lease @param {() => void} reload */
 async function renew({ lease, ttl }, reload) {
   const text = [
-    h('p', null, `It has all of its ${ttl} s again, whether its owner lives or not.`),
-    same(`caucus lease keep-alive ${lease} --once`),
+    h('p', null, `The TTL is reset to ${ttl} s, even if the lease’s owner is no longer running.`),
+    cliHint(`caucus lease keep-alive ${lease} --once`),
   ];
   await act({ title: `Renew the lease ${lease}?`, text, yes: 'Renew' }, async () => {
     const { ttl } = await change('POST', `/v1/leases/${lease}/keepalive`);
-    return `The lease ${lease} has ${ttl} s again.`;
+    return `The lease ${lease} was renewed for ${ttl} s.`;
   });
   reload();
 }
@@ -139,12 +142,16 @@ async function renew({ lease, ttl }, reload) {
 /** @param {any} lease @param {() => void} reload */
 async function revoke({ lease, keys }, reload) {
   const text = [
-    h('p', null, `Its ${keys.length} keys are deleted with it: locks, leaderships and whatever else lives by it.`),
-    same(`caucus lease revoke ${lease}`),
+    h(
+      'p',
+      null,
+      `The ${keys.length} attached keys will be deleted, which releases any locks and leadership that the lease holds.`,
+    ),
+    cliHint(`caucus lease revoke ${lease}`),
   ];
   await act({ title: `Revoke the lease ${lease}?`, text, yes: 'Revoke', isDanger: true }, async () => {
     await change('DELETE', `/v1/leases/${lease}`);
-    return `The lease ${lease} has ended, and its keys are gone.`;
+    return `The lease ${lease} was revoked and its keys were deleted.`;
   });
   reload();
 }

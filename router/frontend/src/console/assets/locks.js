@@ -1,14 +1,14 @@
 // @ts-check
-/** Who holds locks, and who waits for them. */
+/** The locks page: holders and waiters. */
 
 import { change, curl, get, quoted, segment } from './api.js';
 import { to } from './page.js';
 import { roster } from './roster.js';
-import { act, same, table } from './ui.js';
+import { act, cliHint, table } from './ui.js';
 import { h } from './view.js';
 
 /** @param {any} attempt */
-const who = (attempt) => attempt.owner || `lease ${attempt.lease}`;
+const ownerLabel = (attempt) => attempt.owner || `lease ${attempt.lease}`;
 
 /** @param {import('./page.js').Page} page */
 export function show(page) {
@@ -17,13 +17,13 @@ export function show(page) {
     one: 'Lock',
     many: 'locks',
     columns: [
-      { head: 'Held by', cell: ({ holders }) => (holders.length > 1 ? `${holders.length} holders` : holders.map(who)) },
+      { head: 'Held by', cell: ({ holders }) => (holders.length > 1 ? `${holders.length} holders` : holders.map(ownerLabel)) },
       { head: 'Waiting', isNumber: true, cell: ({ waiters }) => waiters.length },
     ],
     load: (name, signal) => get(`/v1/locks/${segment(name)}`, signal),
     detail,
-    none: same('caucus lock backup -- ./backup.sh'),
-    commands: same(curl('/v1/locks')),
+    none: cliHint('caucus lock backup -- ./backup.sh'),
+    commands: cliHint(curl('/v1/locks')),
   });
 }
 
@@ -34,7 +34,7 @@ function detail(name, { holders, waiters }, reload) {
     {
       head: 'Kind',
       cell: (/** @type {any} */ attempt) =>
-        `${attempt.kind ?? 'not a lock’s key'}${attempt.permits ? ` of ${attempt.permits}` : ''}`,
+        `${attempt.kind ?? 'not a lock key'}${attempt.permits ? ` of ${attempt.permits}` : ''}`,
     },
     { head: 'Token', isNumber: true, cell: (/** @type {any} */ attempt) => attempt.token },
     {
@@ -43,35 +43,39 @@ function detail(name, { holders, waiters }, reload) {
     },
   ];
   const take = {
-    head: 'Change',
+    head: 'Actions',
     cell: (/** @type {any} */ holder) =>
       h(
         'button',
         {
           type: 'button',
           class: 'small danger',
-          'aria-label': `Take away from ${who(holder)}`,
+          'aria-label': `Force release from ${ownerLabel(holder)}`,
           onclick: () => void force(name, holder, reload),
         },
-        'Take away',
+        'Force release',
       ),
   };
   return [
-    table('Holders', [...columns, take], holders, (attempt) => attempt.token, 'Nobody holds it.'),
-    table('Waiting, the next one first', columns, waiters.slice(0, 200), (attempt) => attempt.token, 'Nobody waits.'),
-    same(`caucus lock ${quoted(name)} --show`, curl(`/v1/locks/${encodeURIComponent(name)}`)),
+    table('Holders', [...columns, take], holders, (attempt) => attempt.token, 'No holders.'),
+    table('Waiters, in queue order', columns, waiters.slice(0, 200), (attempt) => attempt.token, 'No waiters.'),
+    cliHint(`caucus lock ${quoted(name)} --show`, curl(`/v1/locks/${encodeURIComponent(name)}`)),
   ];
 }
 
 /** @param {string} name @param {any} holder @param {() => void} reload */
 async function force(name, holder, reload) {
   const text = [
-    h('p', null, `${who(holder)} loses the lock ${name}, and isn’t asked. The next one gets it with a higher token.`),
-    same(`caucus lock ${quoted(name)} --force ${holder.lease}`),
+    h(
+      'p',
+      null,
+      `${ownerLabel(holder)} loses the lock ${name} without its consent. The next waiter acquires it with a higher fencing token.`,
+    ),
+    cliHint(`caucus lock ${quoted(name)} --force ${holder.lease}`),
   ];
-  await act({ title: 'Take the lock away?', text, yes: 'Take away', isDanger: true }, async () => {
+  await act({ title: 'Force-release the lock?', text, yes: 'Force release', isDanger: true }, async () => {
     await change('DELETE', `/v1/locks/${segment(name)}/holders/${holder.lease}`);
-    return `The lock ${name} was taken from ${who(holder)}.`;
+    return `The lock ${name} held by ${ownerLabel(holder)} was released.`;
   });
   reload();
 }

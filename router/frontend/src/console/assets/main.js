@@ -1,11 +1,11 @@
 // @ts-check
-/** Shows the page that the address names. */
+/** The router of the console: shows the page that the URL fragment names. */
 
-import { trouble } from './page.js';
+import { showError } from './page.js';
 import { showUser } from './session.js';
 import { h, patch } from './view.js';
 
-/** By its part of the address: the title, and where it is. @type {Record<string, [string, string, string]>} */
+/** The section, title and module of each page, by URL fragment. @type {Record<string, [string, string, string]>} */
 const PAGES = {
   cluster: ['Operations', 'Cluster', './cluster.js'],
   ring: ['Operations', 'Ring', './ring.js'],
@@ -45,33 +45,33 @@ function drawNav() {
   patch(element('nav'), parts.map(list));
 }
 
-function entitle(/** @type {string} */ title) {
+function setTitle(/** @type {string} */ title) {
   document.title = `${title} · Caucus`;
   patch(element('title'), title);
 }
 
 async function show(/** @type {boolean} */ isFirst) {
-  const [asked, query] = location.hash.slice(1).split(/\?(.*)/s);
-  const name = Object.hasOwn(PAGES, asked) ? asked : 'cluster';
+  const [requested, query] = location.hash.slice(1).split(/\?(.*)/s);
+  const name = Object.hasOwn(PAGES, requested) ? requested : 'cluster';
   shown.abort();
   shown = new AbortController();
   const { signal } = shown;
   const isSame = name === current;
   current = name;
-  // The same page keeps its place, and with it the focus.
+  // Navigation within a page keeps its root element, and therefore the focus.
   const root = isSame ? element('page') : h('div', { id: 'page' });
   drawNav();
   openMenu(false);
-  trouble(null);
-  entitle(PAGES[name][1]);
+  showError(null);
+  setTitle(PAGES[name][1]);
   if (!isSame) element('page').replaceWith(root);
-  // Whoever follows a link by keyboard or screen reader is at the new page, not where the old link was.
+  // Move the focus to the new page for keyboard and screen reader users.
   if (!isFirst && !isSame) element('title').focus();
   try {
     const page = await import(PAGES[name][2]);
-    if (!signal.aborted) await page.show({ root, signal, entitle, params: new URLSearchParams(query) });
+    if (!signal.aborted) await page.show({ root, signal, setTitle, params: new URLSearchParams(query) });
   } catch (error) {
-    if (!signal.aborted) trouble(error);
+    if (!signal.aborted) showError(error);
   }
 }
 

@@ -1,14 +1,14 @@
 // @ts-check
-/** What this node counts, read every few seconds: rates and latencies of the time between. */
+/** Polls this node's metrics and computes rates and latencies for each interval. */
 
-import { ask } from './api.js';
+import { request } from './api.js';
 
-/** Samples that are kept: five minutes. */
+/** The number of samples to keep: five minutes' worth. */
 const KEPT = 150;
 export const EVERY = 2_000;
-/** What probes and this console ask says nothing about clients. */
+/** The routes of probes and of this console, which are excluded from client traffic. */
 const OWN = new Set(['/metrics', '/healthz', '/readyz', '/console', '/v1/cluster', '/v1/rebalance', '/v1/vnodes', '/v1/ring']);
-/** Requests that are meant to last say nothing about how fast the node is. */
+/** Long-running routes, which are excluded from the overall latency. */
 const LASTING = new Set(['/v1/watch', '/v1/locks', '/v1/elections', '/v1/barriers', '/v1/topics']);
 
 const LINE = /^([a-z_]+)\{(.*)\} (\S+)$/;
@@ -19,7 +19,7 @@ const LABEL = /(\w+)="((?:[^"\\]|\\.)*)"/g;
 /** @typedef {{requests: number, refused: number, failed: number, buckets: Map<number, number>}} Route */
 /** @typedef {{time: number, requests: number, refused: number, failed: number, p50: number, p99: number, routes: any[]}} Sample */
 
-/** The lines of Prometheus' text format whose name is one of these. @param {string} text @param {string[]} names */
+/** Parses the series with the given names from the Prometheus text format. @param {string} text @param {string[]} names */
 export function parse(text, names) {
   /** @type {Series[]} */
   const found = [];
@@ -42,7 +42,7 @@ function count(text, time) {
   const routes = new Map();
   for (const { name, labels, value } of parse(text, [...TOTALS, ...BUCKETS])) {
     const path = labels.route ?? `etcd ${labels.call}`;
-    // Calls of etcd's API are counted by themselves.
+    // Calls to the etcd API have their own metrics.
     if (OWN.has(path) || path === 'grpc' || path === '/v3') continue;
     const route = routes.get(path) ?? { requests: 0, refused: 0, failed: 0, buckets: new Map() };
     routes.set(path, route);
@@ -58,7 +58,7 @@ function count(text, time) {
   return { time, routes };
 }
 
-/** Codes of HTTP, and those of gRPC that mean the same. @param {string} code */
+/** Whether an HTTP or gRPC status code is a server error. @param {string} code */
 function isFailure(code) {
   return (
     code.startsWith('5') ||
@@ -72,7 +72,7 @@ function isRefusal(code) {
 }
 
 /**
- * The latency that a part of the requests kept below, in seconds.
+ * Estimates a latency quantile from histogram buckets, in seconds.
  * @param {Map<number, number>} buckets cumulative
  * @param {number} part
  */
@@ -90,7 +90,7 @@ export function quantile(buckets, part) {
   return low;
 }
 
-/** What happened between two counts. @param {Counted} before @param {Counted} after @returns {Sample} */
+/** Computes a sample from two consecutive scrapes. @param {Counted} before @param {Counted} after @returns {Sample} */
 function between(before, after) {
   const seconds = (after.time - before.time) / 1000;
   /** @type {Map<number, number>} */
@@ -101,7 +101,7 @@ function between(before, after) {
       [...route.buckets].map(([limit, value]) => [limit, Math.max(0, value - (old?.buckets.get(limit) ?? 0))]),
     );
     if (!LASTING.has(path)) buckets.forEach((value, limit) => all.set(limit, (all.get(limit) ?? 0) + value));
-    // A node that was started anew counts from 0 again.
+    // Counters reset to 0 when a node restarts.
     const rate = (/** @type {'requests' | 'refused' | 'failed'} */ field) =>
       Math.max(0, route[field] - (old?.[field] ?? 0)) / seconds;
     return { path, requests: rate('requests'), refused: rate('refused'), failed: rate('failed'), p99: quantile(buckets, 0.99) };
@@ -124,10 +124,10 @@ let last = null;
 /** @type {Sample[]} */
 export const samples = [];
 
-/** Reads the counters, and adds a sample of what happened since the last time. @param {AbortSignal} signal */
+/** Scrapes the metrics and appends a sample for the interval since the last scrape. @param {AbortSignal} signal */
 export async function sample(signal) {
-  const answer = await ask('/metrics', { signal });
-  const now = count(await answer.text(), Date.now());
+  const response = await request('/metrics', { signal });
+  const now = count(await response.text(), Date.now());
   if (last && now.time > last.time) samples.push(between(last, now));
   samples.splice(0, samples.length - KEPT);
   last = now;

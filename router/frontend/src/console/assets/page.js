@@ -1,5 +1,5 @@
 // @ts-check
-/** What every page has: its address, its place, and an end. */
+/** Helpers for all pages: URLs, error display and polling. */
 
 import { Problem } from './api.js';
 import { fromBase64, textOf, toBase64, utf8 } from './bytes.js';
@@ -8,20 +8,25 @@ import { h, patch } from './view.js';
 
 /**
  * @typedef {object} Page
- * @property {HTMLElement} root its place
- * @property {URLSearchParams} params behind the `?` of its address
+ * @property {HTMLElement} root the element that the page renders into
+ * @property {URLSearchParams} params the query parameters in the URL fragment
  * @property {AbortSignal} signal aborted when another page is shown
- * @property {(title: string) => void} entitle
+ * @property {(title: string) => void} setTitle
  */
 
-/** The address of a page. @param {string} page @param {Record<string, string | number | undefined>} [params] */
+/** Returns the URL fragment of a page. @param {string} page @param {Record<string, string | number | undefined>} [params] */
 export function to(page, params = {}) {
   const given = Object.entries(params).filter(([, value]) => value !== undefined && value !== '');
   const query = new URLSearchParams(given.map(([name, value]) => [name, String(value)]));
   return `#${page}${given.length ? `?${query}` : ''}`;
 }
 
-/** Bytes as a parameter of an address. @param {string} name @param {Uint8Array} bytes @returns {Record<string, string>} */
+/**
+ * Encodes bytes as a URL parameter, in base64 unless they are UTF-8.
+ * @param {string} name
+ * @param {Uint8Array} bytes
+ * @returns {Record<string, string>}
+ */
 export function withBytes(name, bytes) {
   const text = textOf(bytes);
   return text === null ? { [`${name}64`]: toBase64(bytes) } : { [name]: text };
@@ -35,19 +40,18 @@ export function bytesOf(params, name) {
   return text === null ? null : utf8(text);
 }
 
-/** Says what is wrong with the page, until it isn't any more. @param {unknown} error */
-export function trouble(error) {
+/** Shows an error banner above the page, or clears it if `error` is null. @param {unknown} error */
+export function showError(error) {
   const place = /** @type {HTMLElement} */ (document.getElementById('trouble'));
   document.getElementById('page')?.classList.toggle('old', Boolean(error));
   if (!error) return patch(place);
-  const problem = error instanceof Problem ? error : new Problem({ title: 'the console has failed', detail: String(error) });
-  const more = problem.retryable ? ' It is tried again; what stands below is old.' : '';
+  const problem = error instanceof Problem ? error : new Problem({ title: 'internal console error', detail: String(error) });
+  const more = problem.retryable ? ' (Retrying; the data below is stale.)' : '';
   return patch(place, h('p', { class: 'box bad' }, h('strong', null, problem.title), `: ${problem.detail}${more}`));
 }
 
 /**
- * Does something now and every so many milliseconds while the page is shown and looked at. What fails is said and done
- * again.
+ * Runs `work` immediately and then every `ms` milliseconds while the page is visible. A failure is displayed and retried.
  * @param {Page} page
  * @param {number} ms
  * @param {() => Promise<void>} work
@@ -57,10 +61,10 @@ export async function every(page, ms, work) {
     if (!document.hidden) {
       try {
         await work();
-        if (!page.signal.aborted) trouble(null);
+        if (!page.signal.aborted) showError(null);
       } catch (error) {
         if (page.signal.aborted) return;
-        trouble(error);
+        showError(error);
       }
     }
     await sleep(ms, page.signal);
@@ -68,7 +72,7 @@ export async function every(page, ms, work) {
 }
 
 /**
- * The same for each of many, a few at a time.
+ * Runs `work` for each item, with limited concurrency.
  * @template T
  * @param {T[]} items
  * @param {(item: T) => Promise<void>} work

@@ -1,7 +1,7 @@
 // @ts-check
 /**
- * The ring as a picture. Outside is each group's share in one piece; inside the vnodes as they are spread, each as
- * long as its arc; in the middle what moves, from group to group.
+ * The ring diagram. The outer band shows each group's total share. The inner band shows the vnodes, each sized by its arc.
+ * Curves in the middle show moves between groups.
  */
 
 import { colour } from './colours.js';
@@ -12,23 +12,23 @@ const CENTRE = 200;
 const SHARES = [168, 192];
 const VNODES = [128, 160];
 const MOVES = 120;
-/** A share below this has no room for a number. */
+/** The smallest share that has room for a label. */
 const LABELLED = 0.025;
-/** More groups have no room for lines between them. */
+/** The maximum number of groups for which separators are drawn. */
 const APART = 60;
 
 /** @typedef {{group: number, arc_share: number}} Vnode */
 /** @typedef {{from: number, to: number, vnodes: number, state?: string}} Move */
 
-/** @param {number} turn of the whole circle, from the top @param {number} radius */
+/** @param {number} turn the fraction of a full circle, from the top @param {number} radius */
 function point(turn, radius) {
   const angle = 2 * Math.PI * (turn - 0.25);
   return `${(CENTRE + radius * Math.cos(angle)).toFixed(2)} ${(CENTRE + radius * Math.sin(angle)).toFixed(2)}`;
 }
 
-/** A piece of a ring. @param {number} from @param {number} to @param {number[]} radii */
+/** Returns the SVG path of a ring segment. @param {number} from @param {number} to @param {number[]} radii */
 function piece(from, to, [inner, outer]) {
-  // A whole circle would end where it begins, and be nothing.
+  // An arc that ends exactly where it starts is not drawn.
   const end = Math.min(to, from + 0.9999);
   const large = end - from > 0.5 ? 1 : 0;
   return (
@@ -37,7 +37,7 @@ function piece(from, to, [inner, outer]) {
   );
 }
 
-/** What each group has, in the order of their numbers. @param {Vnode[]} vnodes */
+/** Returns each group's share of the ring, ordered by group ID. @param {Vnode[]} vnodes */
 export function sharesOf(vnodes) {
   /** @type {Map<number, number>} */
   const shares = new Map();
@@ -47,7 +47,7 @@ export function sharesOf(vnodes) {
 
 /**
  * @param {string} title
- * @param {Vnode[]} vnodes by number
+ * @param {Vnode[]} vnodes ordered by number
  * @param {Move[]} [moves]
  */
 export function ring(title, vnodes, moves = []) {
@@ -77,13 +77,13 @@ export function ring(title, vnodes, moves = []) {
       share >= LABELLED && label(group, begin + share / 2),
     );
   });
-  const told = [...shares]
+  const summary = [...shares]
     .slice(0, 20)
     .map(([group, share]) => `group ${group} ${percentage(share)}`)
     .join(', ');
   return h(
     'svg',
-    { class: 'ring', viewBox: '0 0 400 400', role: 'img', 'aria-label': `${title}: ${told}` },
+    { class: 'ring', viewBox: '0 0 400 400', role: 'img', 'aria-label': `${title}: ${summary}` },
     groups,
     moves.map((move, order) => flow(move, middles, order)),
   );
@@ -95,10 +95,10 @@ function label(group, turn) {
   return h('text', { x, y, 'text-anchor': 'middle', 'dominant-baseline': 'central' }, group);
 }
 
-/** Vnodes on their way. @param {Move} move @param {Map<number, number>} middles @param {number} order */
+/** Draws a move of vnodes between two groups. @param {Move} move @param {Map<number, number>} middles @param {number} order */
 function flow({ from, to, vnodes, state }, middles, order) {
   const begin = middles.get(from) ?? 0;
-  // A new group has no share yet, and its place is at the end.
+  // A new group has no share yet, so it is placed at the end of the ring.
   const end = middles.get(to) ?? 0.9999 - order / 1000;
   return h(
     'path',

@@ -1,12 +1,12 @@
 // @ts-check
-/** Keys that go to other groups: what is planned, what moves, and what holds it up. */
+/** The rebalancing page: planned moves, moves in progress, and the reasons why moves are blocked. */
 
 import { change, curl, get } from './api.js';
 import { swatch } from './cluster.js';
 import { every } from './page.js';
 import { ring } from './picture.js';
 import { moving, vnodesOf } from './ring.js';
-import { Pager, act, labelled, percentage, same, sent, table } from './ui.js';
+import { Pager, act, labelled, percentage, cliHint, formValues, table } from './ui.js';
 import { h, patch } from './view.js';
 
 const REFRESH = 1_000;
@@ -35,7 +35,7 @@ class View {
     this.vnodes = [];
     /** The plan under review. @type {any} */
     this.plan = null;
-    /** The most vnodes that had yet to move, since something began to. */
+    /** The peak number of vnodes left to move in the current rebalance: the total of the progress bar. */
     this.most = 0;
     this.pager = new Pager(
       () => this.draw(),
@@ -58,7 +58,7 @@ class View {
       this.controls(),
       this.state.moves.length + this.state.planned.length > 0 && moving(this.state),
       this.review(),
-      h('section', null, h('h2', null, 'Why isn’t it moving?'), this.explained()),
+      h('section', null, h('h2', null, 'Pending work'), this.explained()),
       h('section', null, h('h2', null, 'Groups'), this.groups()),
     );
   }
@@ -66,8 +66,9 @@ class View {
   progress() {
     const left = toMove(this.state);
     const isPaused = this.state.paused;
-    const done = this.state.moves.length > 0 ? 'All have arrived, and their old groups clean up.' : 'Nothing moves.';
-    const words = left === 0 ? done : `${left} vnodes have yet to move.`;
+    const done =
+      this.state.moves.length > 0 ? 'All vnodes have moved; the source groups are cleaning up.' : 'No moves in progress.';
+    const words = left === 0 ? done : `${left} vnodes left to move.`;
     return h(
       'section',
       { 'aria-label': 'Progress' },
@@ -82,34 +83,34 @@ class View {
       h('button', { type: 'button', class: kind, onclick }, word);
     return h(
       'section',
-      { 'aria-label': 'Orders' },
+      { 'aria-label': 'Controls' },
       h(
         'div',
         { class: 'row' },
-        button('Make a plan', () => void this.make(), 'main'),
+        button('Create a plan', () => void this.make(), 'main'),
         paused ? button('Resume', () => void this.order('resume')) : button('Pause', () => void this.order('pause')),
         button('Abort', () => void this.order('abort'), 'danger'),
       ),
-      same('caucus rebalance', curl('/v1/rebalance')),
+      cliHint('caucus rebalance', curl('/v1/rebalance')),
     );
   }
 
   /** @param {'pause' | 'resume' | 'abort'} verb */
   order(verb) {
     const texts = {
-      pause: ['Pause rebalancing?', 'What has begun goes on. Nothing else moves by itself until it is resumed.', 'Pause'],
-      resume: ['Resume rebalancing?', 'Vnodes move by themselves again, and plans are carried out.', 'Resume'],
+      pause: ['Pause rebalancing?', 'Moves in progress continue. No automatic moves start until you resume.', 'Pause'],
+      resume: ['Resume rebalancing?', 'Automatic moves and applied plans continue.', 'Resume'],
       abort: [
         'Abort rebalancing?',
-        'What hasn’t changed hands yet is taken back, the plan is dropped, and nothing moves by itself until it is resumed.',
+        'Moves that have not transferred ownership are rolled back, the plan is discarded, and rebalancing is paused until you resume.',
         'Abort',
       ],
     };
     const [title, text, yes] = texts[verb];
-    const commands = same(`caucus rebalance ${verb}`, curl(`/v1/rebalance/${verb}`, '-X POST'));
+    const commands = cliHint(`caucus rebalance ${verb}`, curl(`/v1/rebalance/${verb}`, '-X POST'));
     return act({ title, text: [h('p', null, text), commands], yes, isDanger: verb === 'abort' }, async () => {
       await change('POST', `/v1/rebalance/${verb}`);
-      return { pause: 'Rebalancing is paused.', resume: 'Rebalancing goes on.', abort: 'Rebalancing is aborted.' }[verb];
+      return { pause: 'Rebalancing is paused.', resume: 'Rebalancing has resumed.', abort: 'Rebalancing was aborted.' }[verb];
     });
   }
 
@@ -118,21 +119,21 @@ class View {
       this.plan = await get('/v1/rebalance/plan', this.signal);
       this.draw();
       const steps = this.plan.steps.length;
-      return steps ? `The plan moves ${vnodesIn(this.plan.steps)} vnodes.` : 'There is nothing to move.';
+      return steps ? `The plan moves ${vnodesIn(this.plan.steps)} vnodes.` : 'No moves are needed.';
     });
   }
 
   apply() {
     const vnodes = vnodesIn(this.plan.steps);
     const text = [
-      h('p', null, `${vnodes} vnodes go to other groups. All keys are served meanwhile.`),
-      same('caucus rebalance apply plan.json'),
+      h('p', null, `${vnodes} vnodes will move to other groups. All keys remain available.`),
+      cliHint('caucus rebalance apply plan.json'),
     ];
     return act({ title: 'Apply this plan?', text, yes: 'Apply' }, async () => {
       await change('POST', '/v1/rebalance/apply', this.plan);
       this.plan = null;
       this.draw();
-      return 'The plan is being carried out.';
+      return 'The plan is being applied.';
     });
   }
 
@@ -152,14 +153,14 @@ class View {
       'section',
       { class: 'box', 'aria-label': 'Plan' },
       h('h2', null, 'Plan'),
-      plan.waits_for && h('p', null, `It waits: ${plan.waits_for}.`),
-      plan.steps.length === 0 && h('p', null, 'Nothing is to move.'),
+      plan.waits_for && h('p', null, `The plan is waiting: ${plan.waits_for}.`),
+      plan.steps.length === 0 && h('p', null, 'No moves are needed.'),
       plan.steps.length > 0 &&
         h(
           'div',
           { class: 'pair' },
-          h('figure', null, ring('Now', vnodes), h('figcaption', null, 'Now')),
-          h('figure', null, ring('Afterwards', after), h('figcaption', null, 'Afterwards')),
+          h('figure', null, ring('Before', vnodes), h('figcaption', null, 'Before')),
+          h('figure', null, ring('After', after), h('figcaption', null, 'After')),
         ),
       plan.steps.length > 0 &&
         table(
@@ -168,14 +169,14 @@ class View {
             { head: 'From', cell: (step) => [swatch(step.from), step.from] },
             { head: 'To', cell: (step) => [swatch(step.to), step.to] },
             { head: 'Vnodes', isNumber: true, cell: (step) => step.vnodes.length },
-            { head: 'Part of the ring', isNumber: true, cell: (step) => percentage(step.arc_share) },
+            { head: 'Share of the ring', isNumber: true, cell: (step) => percentage(step.arc_share) },
           ],
           plan.steps.slice(0, 100),
           (step) => `${step.from}-${step.to}-${step.vnodes[0]}`,
         ),
       plan.replicas.length > 0 &&
         table(
-          'Replicas that go to other nodes',
+          'Replica moves',
           [
             { head: 'Group', cell: (moved) => moved.group },
             { head: 'From node', cell: (moved) => moved.from },
@@ -188,31 +189,31 @@ class View {
         'div',
         { class: 'row' },
         plan.steps.length > 0 && h('button', { type: 'button', class: 'main', onclick: () => void this.apply() }, 'Apply'),
-        h('button', { type: 'button', onclick: drop }, 'Put away'),
+        h('button', { type: 'button', onclick: drop }, 'Discard'),
       ),
-      same('caucus rebalance plan', curl('/v1/rebalance/plan')),
+      cliHint('caucus rebalance plan', curl('/v1/rebalance/plan')),
     );
   }
 
   explained() {
     const what = table(
-      'What isn’t as it is meant to be',
+      'Differences from the target state',
       [
-        { head: 'What', cell: (held) => held.what },
-        { head: 'Why', cell: (held) => held.why },
-        { head: 'What to do', cell: (held) => (held.remedy ? h('code', null, held.remedy) : 'it goes on by itself') },
+        { head: 'Issue', cell: (held) => held.what },
+        { head: 'Reason', cell: (held) => held.why },
+        { head: 'Remedy', cell: (held) => (held.remedy ? h('code', null, held.remedy) : 'no action needed') },
       ],
       this.held.slice(0, 100),
       (held) => held.what + held.why,
-      'Everything is as it is meant to be.',
+      'The cluster is in its target state.',
     );
-    return [what, same('caucus rebalance explain', curl('/v1/rebalance/explain'))];
+    return [what, cliHint('caucus rebalance explain', curl('/v1/rebalance/explain'))];
   }
 
   groups() {
     const emptying = new Set(this.state.emptying);
     const [rows, controls] = this.pager.of(this.state.groups, 'a group');
-    const add = (/** @type {SubmitEvent} */ event) => void this.add(Number(sent(event).count));
+    const add = (/** @type {SubmitEvent} */ event) => void this.add(Number(formValues(event).count));
     return [
       h(
         'form',
@@ -221,26 +222,26 @@ class View {
         h('button', null, 'Add'),
       ),
       table(
-        'Shares of the groups',
+        'Ring share by group',
         [
           { head: 'Group', cell: (group) => [swatch(group.group), group.group] },
           { head: 'Vnodes', isNumber: true, cell: (group) => group.vnodes },
           { head: 'Share', isNumber: true, cell: (group) => percentage(group.arc_share) },
-          { head: 'Change', cell: (group) => this.removal(group.group, emptying.has(group.group)) },
+          { head: 'Actions', cell: (group) => this.removal(group.group, emptying.has(group.group)) },
         ],
         rows,
         (group) => group.group,
       ),
       controls,
-      same('caucus group add --count 2', 'caucus group remove 4'),
+      cliHint('caucus group add --count 2', 'caucus group remove 4'),
     ];
   }
 
   /** @param {number} count */
   add(count) {
     const text = [
-      h('p', null, 'They get their share of the keys from the others by themselves.'),
-      same(`caucus group add --count ${count}`, curl('/v1/groups', `-d '{"count": ${count}}'`)),
+      h('p', null, 'Rebalancing automatically moves a share of the keys to each new group.'),
+      cliHint(`caucus group add --count ${count}`, curl('/v1/groups', `-d '{"count": ${count}}'`)),
     ];
     return act({ title: count === 1 ? 'Add a group?' : `Add ${count} groups?`, text, yes: 'Add' }, async () => {
       await change('POST', '/v1/groups', { count });
@@ -254,8 +255,14 @@ class View {
     const question = {
       title: isLeaving ? `Keep group ${group}?` : `Remove group ${group}?`,
       text: [
-        h('p', null, isLeaving ? 'It gets its share again.' : 'The others get all that it has; then it is gone for good.'),
-        same(`caucus group remove ${group}${isLeaving ? ' --undo' : ''}`, curl(path, '-X DELETE')),
+        h(
+          'p',
+          null,
+          isLeaving
+            ? 'The removal is cancelled and the group regains its share.'
+            : 'Its keys move to the other groups, and the group is then removed permanently.',
+        ),
+        cliHint(`caucus group remove ${group}${isLeaving ? ' --undo' : ''}`, curl(path, '-X DELETE')),
       ],
       yes: isLeaving ? 'Keep' : 'Remove',
       isDanger: !isLeaving,
@@ -263,10 +270,10 @@ class View {
     const onclick = () =>
       void act(question, async () => {
         await change('DELETE', path);
-        return isLeaving ? `Group ${group} stays.` : `Group ${group} is being emptied.`;
+        return isLeaving ? `The removal of group ${group} was cancelled.` : `Group ${group} is draining.`;
       });
     return [
-      isLeaving && 'is being emptied ',
+      isLeaving && 'draining ',
       h('button', { type: 'button', class: 'small', 'aria-label': question.title.slice(0, -1), onclick }, question.yes),
     ];
   }
@@ -277,7 +284,7 @@ function vnodesIn(steps) {
   return steps.reduce((sum, step) => sum + step.vnodes.length, 0);
 }
 
-/** Vnodes that aren't yet with the group that is to have them. @param {any} state */
+/** Returns the number of vnodes that their target group does not own yet. @param {any} state */
 function toMove({ moves, planned }) {
   const copying = moves.filter((/** @type {any} */ move) => move.state === 'copying');
   return [...copying, ...planned].reduce((sum, move) => sum + move.vnodes, 0);

@@ -1,17 +1,17 @@
 // @ts-check
-/** The ring: who has which part of it, what moves, and where a key lives. */
+/** The ring page: ownership by group, moves, and key lookup. */
 
 import { curl, get, quoted } from './api.js';
 import { swatch } from './cluster.js';
 import { percent, utf8 } from './bytes.js';
 import { every } from './page.js';
 import { ring } from './picture.js';
-import { Pager, act, labelled, percentage, same, sent, table } from './ui.js';
+import { Pager, act, labelled, percentage, cliHint, formValues, table } from './ui.js';
 import { h, patch } from './view.js';
 
 const REFRESH = 1_000;
 
-/** The vnodes, read again only when the map has changed. @param {AbortSignal} signal */
+/** Returns a loader of the vnodes that refetches them only when the epoch changes. @param {AbortSignal} signal */
 export function vnodesOf(signal) {
   let known = -1;
   /** @type {any[]} */
@@ -41,7 +41,7 @@ export async function show(page) {
   );
 
   const find = (/** @type {SubmitEvent} */ event) => {
-    const { key } = sent(event);
+    const { key } = formValues(event);
     void act(null, async () => {
       home = await get(`/v1/ring?key=${percent(utf8(key))}`, signal);
       draw();
@@ -55,7 +55,7 @@ export async function show(page) {
       h(
         'p',
         { class: 'quiet' },
-        'Outside the share of each group, inside its vnodes in the order of their numbers. Lines are vnodes on their way.',
+        'The outer band shows each group’s share, the inner band the vnodes in numerical order. Lines show vnode moves.',
       ),
       h(
         'div',
@@ -66,7 +66,7 @@ export async function show(page) {
           null,
           moving(state),
           table(
-            'Shares of the groups',
+            'Ring share by group',
             [
               { head: 'Group', cell: (group) => [swatch(group.group), group.group] },
               { head: 'Vnodes', isNumber: true, cell: (group) => group.vnodes },
@@ -81,7 +81,7 @@ export async function show(page) {
       h(
         'section',
         null,
-        h('h2', null, 'Where does a key live?'),
+        h('h2', null, 'Locate a key'),
         h(
           'form',
           { class: 'row', onsubmit: find },
@@ -90,7 +90,7 @@ export async function show(page) {
         ),
         home && place(home),
       ),
-      same('caucus ring show', curl('/v1/ring')),
+      cliHint('caucus ring show', curl('/v1/ring')),
     );
   };
 
@@ -106,10 +106,10 @@ export async function show(page) {
 /** @param {any} state */
 export function moving({ moves, planned, paused }) {
   if (moves.length + planned.length === 0)
-    return h('p', { role: 'status' }, paused ? 'Paused. Nothing moves.' : 'Nothing moves.');
-  const rows = [...moves, ...planned.map((/** @type {any} */ step) => ({ ...step, state: paused ? 'paused' : 'waits' }))];
+    return h('p', { role: 'status' }, paused ? 'Paused. No moves in progress.' : 'No moves in progress.');
+  const rows = [...moves, ...planned.map((/** @type {any} */ step) => ({ ...step, state: paused ? 'paused' : 'pending' }))];
   return table(
-    'Vnodes on their way',
+    'Vnode moves',
     [
       { head: 'From', cell: (move) => [swatch(move.from), move.from] },
       { head: 'To', cell: (move) => [swatch(move.to), move.to] },
@@ -134,8 +134,8 @@ function place(home) {
       h('code', null, home.key),
       ` is in vnode ${home.vnode} of `,
       h('strong', null, `group ${home.group}`),
-      ` on the nodes ${nodes}${leader}.`,
+      ` on nodes ${nodes}${leader}.`,
     ),
-    same(`caucus ring show --key ${quoted(home.key ?? '')}`),
+    cliHint(`caucus ring show --key ${quoted(home.key ?? '')}`),
   );
 }

@@ -1,24 +1,24 @@
 // @ts-check
-/** Things that have names, with a word about each, and one of them in full. */
+/** A generic list page for named resources, with a summary row for each and a detail view of the selected one. */
 
 import { get } from './api.js';
 import { each, every, to } from './page.js';
-import { labelled, sent, table } from './ui.js';
+import { labelled, formValues, table } from './ui.js';
 import { h, patch } from './view.js';
 
-/** Names of a page: each is asked for by itself. */
+/** The number of names per page. Each name takes a request of its own. */
 const NAMES = 25;
 const REFRESH = 2_000;
 
 /**
  * @typedef {object} Kind
- * @property {string} page its address
- * @property {string} one what a single one is called
- * @property {string} many the path of all, and the field with their names
- * @property {import('./ui.js').Column[]} columns of what `load` gave
+ * @property {string} page the page's URL fragment
+ * @property {string} one the singular display name
+ * @property {string} many the API collection path, which is also the response field that lists the names
+ * @property {import('./ui.js').Column[]} columns the columns, computed from the result of `load`
  * @property {(name: string, signal: AbortSignal) => Promise<any>} load
  * @property {(name: string, found: any, reload: () => void) => import('./view.js').Child} detail
- * @property {import('./view.js').Child} none how to make the first one
+ * @property {import('./view.js').Child} none the hint to show when the list is empty
  * @property {import('./view.js').Child} commands
  */
 
@@ -39,7 +39,7 @@ export async function roster(page, kind) {
     [names, more] = [page[kind.many], page.more];
     const wanted = chosen === null || names.includes(chosen) ? names : [...names, chosen];
     await each(wanted, async (name) => {
-      // One that can't be read takes none of the others away.
+      // A resource that fails to load must not hide the others.
       known.set(name, await kind.load(name, signal).catch((error) => ({ error })));
     });
     draw();
@@ -70,12 +70,12 @@ export async function roster(page, kind) {
             'form',
             { class: 'row', onsubmit: open },
             labelled(
-              `${kind.one} by its name`,
+              `${kind.one} name`,
               h('input', { name: 'name', required: true, autocomplete: 'off', spellcheck: 'false' }),
             ),
             h('button', null, 'Open'),
           ),
-          table(`${kind.one}s that are in use`, [name, ...safe], rows, (row) => row.name, 'None is in use.'),
+          table(`${kind.one}s in use`, [name, ...safe], rows, (row) => row.name, 'None in use.'),
           names.length === 0 && !after && kind.none,
           h(
             'p',
@@ -100,7 +100,7 @@ export async function roster(page, kind) {
     );
   };
   const open = (/** @type {SubmitEvent} */ event) => {
-    location.hash = to(kind.page, { name: sent(event).name, after });
+    location.hash = to(kind.page, { name: formValues(event).name, after });
   };
   await every(page, REFRESH, read);
 }

@@ -1,9 +1,9 @@
 // @ts-check
-/** Instances of services, and how they are. */
+/** The services page: instances and their health. */
 
 import { change, curl, getExact, quoted, segment } from './api.js';
 import { roster } from './roster.js';
-import { act, badge, same, table } from './ui.js';
+import { act, badge, cliHint, table } from './ui.js';
 import { h } from './view.js';
 
 /** @type {Record<string, 'good' | 'warn' | 'bad'>} */
@@ -21,8 +21,8 @@ export function show(page) {
     ],
     load: (name, signal) => getExact(`/v1/services/${segment(name)}`, ['metadata'], signal),
     detail,
-    none: same('caucus service register web one --address 127.0.0.1 --port 8080 --http /healthz'),
-    commands: same('caucus service list', curl('/v1/services')),
+    none: cliHint('caucus service register web one --address 127.0.0.1 --port 8080 --http /healthz'),
+    commands: cliHint('caucus service list', curl('/v1/services')),
   });
 }
 
@@ -36,7 +36,7 @@ function counts(instances) {
 
 /** @param {any} instance */
 function checked({ check, ttl }) {
-  if (!check) return `a sign of life every ${ttl} s`;
+  if (!check) return `heartbeat every ${ttl} s`;
   return `${check.http ? `GET ${check.http}` : `TCP ${check.tcp}`} every ${check.interval} s`;
 }
 
@@ -55,14 +55,14 @@ function detail(name, { instances }, reload) {
         { head: 'Tags', cell: (instance) => instance.tags.join(', ') || '–' },
         { head: 'Check', cell: checked },
         {
-          head: 'More',
+          head: 'Metadata',
           cell: (instance) =>
             instance.metadata?.json && instance.metadata.json !== 'null'
               ? h('code', { class: 'brief' }, instance.metadata.json)
               : '–',
         },
         {
-          head: 'Change',
+          head: 'Actions',
           cell: (instance) =>
             h(
               'button',
@@ -78,17 +78,17 @@ function detail(name, { instances }, reload) {
       ],
       instances.slice(0, 200),
       (instance) => instance.id,
-      'It has no instances.',
+      'No instances.',
     ),
-    same(`caucus service list ${quoted(name)}`, curl(`/v1/services/${encodeURIComponent(name)}`)),
+    cliHint(`caucus service list ${quoted(name)}`, curl(`/v1/services/${encodeURIComponent(name)}`)),
   ];
 }
 
 /** @param {string} name @param {string} id @param {() => void} reload */
 async function remove(name, id, reload) {
   const text = [
-    h('p', null, `Clients of ${name} don’t find ${id} any more. It may register itself again.`),
-    same(`caucus service deregister ${quoted(name)} ${quoted(id)}`),
+    h('p', null, `Clients of ${name} will no longer discover ${id}. The instance may register again.`),
+    cliHint(`caucus service deregister ${quoted(name)} ${quoted(id)}`),
   ];
   await act({ title: `Remove the instance ${id}?`, text, yes: 'Remove', isDanger: true }, async () => {
     await change('DELETE', `/v1/services/${segment(name)}/${segment(id)}`);

@@ -1,26 +1,26 @@
 // @ts-check
-/** Who uses the console, where rights are checked. The browser keeps a cookie that no script can read. */
+/** Sign-in for clusters with authentication enabled. The browser keeps the session in an HttpOnly cookie. */
 
 import { h, patch } from './view.js';
 
 /** @type {Promise<boolean> | null} */
-let asking = null;
-/** Pages ask again and again, and nobody wants to say no each time. */
+let pendingSignIn = null;
+/** Pages poll, so the dialog must not reopen after the user has cancelled it. */
 let hasDeclined = false;
 
-/** Asks for a name and a password; whether somebody has signed in. Whoever needs that meanwhile waits for the same. */
+/** Prompts for credentials and returns whether the user signed in. Concurrent callers share one dialog. */
 export async function signedIn() {
   if (hasDeclined) return false;
-  asking ??= ask().finally(() => {
-    asking = null;
+  pendingSignIn ??= promptForCredentials().finally(() => {
+    pendingSignIn = null;
   });
-  return asking;
+  return pendingSignIn;
 }
 
 /** @returns {Promise<boolean>} */
-function ask() {
+function promptForCredentials() {
   return new Promise((resolve) => {
-    const trouble = h('p', { role: 'alert', class: 'bad' });
+    const errorText = h('p', { role: 'alert', class: 'bad' });
     const field = (/** @type {string} */ label, /** @type {object} */ props) =>
       h('label', null, label, h('input', { required: true, ...props }));
     const submit = async (/** @type {SubmitEvent} */ event) => {
@@ -28,7 +28,7 @@ function ask() {
       const form = new FormData(/** @type {HTMLFormElement} */ (event.target));
       const refused = await open(String(form.get('user')), String(form.get('password')));
       if (refused === null) dialog.close('yes');
-      else patch(trouble, refused);
+      else patch(errorText, refused);
     };
     const dialog = h(
       'dialog',
@@ -39,7 +39,7 @@ function ask() {
         { onsubmit: submit },
         field('User', { name: 'user', autocomplete: 'username', autofocus: true }),
         field('Password', { name: 'password', type: 'password', autocomplete: 'current-password' }),
-        trouble,
+        errorText,
         h(
           'div',
           { class: 'row end' },
@@ -59,20 +59,20 @@ function ask() {
   });
 }
 
-/** Why not; `null`: the browser has the cookie. @param {string} user @param {string} password */
+/** Opens a session. Returns the error message, or `null` on success. @param {string} user @param {string} password */
 async function open(user, password) {
   const body = JSON.stringify({ user, password });
   const headers = { 'content-type': 'application/json' };
   try {
-    const answer = await fetch('/v1/auth/session', { method: 'POST', body, headers });
-    if (answer.ok) return null;
-    return String((await answer.json()).detail);
+    const response = await fetch('/v1/auth/session', { method: 'POST', body, headers });
+    if (response.ok) return null;
+    return String((await response.json()).detail);
   } catch {
-    return 'this node does not answer';
+    return 'no response from this node';
   }
 }
 
-/** Shows who has signed in, and lets them out. */
+/** Shows the signed-in user and a sign-out button. */
 export async function showUser() {
   const place = /** @type {HTMLElement} */ (document.getElementById('user'));
   const leave = async () => {
@@ -86,6 +86,6 @@ export async function showUser() {
     const out = user && [h('span', null, user), ' ', button('Sign out', leave)];
     patch(place, out || (enabled && hasDeclined && button('Sign in', () => location.reload())));
   } catch {
-    // The page says that the node doesn't answer.
+    // The page itself reports that the node is unreachable.
   }
 }

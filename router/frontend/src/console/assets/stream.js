@@ -1,12 +1,12 @@
 // @ts-check
 /**
- * Streams of server-sent events that go on where they were. Browsers' own `EventSource` can't tell why a request was
- * refused, and would ask again for ever.
+ * Resumable streams of server-sent events. The browser's `EventSource` does not report why a request was rejected, and would
+ * retry forever.
  */
 
 import { Problem, problemOf, reach } from './api.js';
 
-/** The server says something every 15 s: whoever is silent for longer is gone. */
+/** The idle timeout of a stream. The server sends a keepalive every 15 s. */
 const SILENCE = 40_000;
 const PAUSE_MIN = 500;
 const PAUSE_MAX = 8_000;
@@ -18,11 +18,11 @@ const PAUSE_MAX = 8_000;
  * @typedef {object} Listener
  * @property {(message: Message) => void} message
  * @property {(state: State, problem?: Problem) => void} state
- * @property {() => void} [missed] what happened meanwhile isn't kept: read again what is shown
+ * @property {() => void} [missed] called when missed events were compacted; the listener must reload its data
  */
 
 /**
- * Follows a stream until the signal says so.
+ * Follows a stream, reconnecting as needed, until the signal is aborted.
  * @param {string} path
  * @param {AbortSignal} signal
  * @param {Listener} listener
@@ -74,15 +74,15 @@ export async function follow(path, signal, listener) {
 }
 
 /**
- * One connection; the server's last word, if it had one.
+ * Reads one connection. Returns the server's `end` event, if it sent one.
  * @param {string} path
  * @param {AbortSignal} signal
  * @param {string} last
- * @param {(message: Message) => void} tell
- * @param {(revision: string) => void} begun
+ * @param {(message: Message) => void} onMessage
+ * @param {(revision: string) => void} onOpen
  * @returns {Promise<any>}
  */
-async function once(path, signal, last, tell, begun) {
+async function once(path, signal, last, onMessage, onOpen) {
   const silent = new AbortController();
   let timer = setTimeout(() => silent.abort(), SILENCE);
   try {
@@ -90,10 +90,10 @@ async function once(path, signal, last, tell, begun) {
     const headers = { accept: 'text/event-stream' };
     if (last) headers['last-event-id'] = last;
     const init = () => ({ headers, signal: AbortSignal.any([signal, silent.signal]) });
-    const answer = await reach(path, init, signal);
-    if (!answer.ok || !answer.body) throw await problemOf(answer);
-    begun(answer.headers.get('caucus-revision') ?? '');
-    const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
+    const response = await reach(path, init, signal);
+    if (!response.ok || !response.body) throw await problemOf(response);
+    onOpen(response.headers.get('caucus-revision') ?? '');
+    const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
     let rest = '';
     for (;;) {
       const { done, value } = await reader.read();
@@ -105,7 +105,7 @@ async function once(path, signal, last, tell, begun) {
       for (const part of parts) {
         const message = messageOf(part);
         if (message.event === 'end') return JSON.parse(message.data);
-        tell(message);
+        onMessage(message);
       }
     }
   } finally {

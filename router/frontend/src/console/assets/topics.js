@@ -1,14 +1,14 @@
 // @ts-check
-/** Topics: what they keep, who is how far, and their last messages. */
+/** The topics page: retention, consumer lag and the latest messages. */
 
-import { ask, change, curl, get, getExact, quoted, segment } from './api.js';
+import { request, change, curl, get, getExact, quoted, segment } from './api.js';
 import { field, shown } from './bytes.js';
 import { roster } from './roster.js';
-import { act, badge, labelled, moment, same, sent, size, table } from './ui.js';
+import { act, badge, labelled, moment, cliHint, formValues, size, table } from './ui.js';
 import { brief, valueOf } from './value.js';
 import { h } from './view.js';
 
-/** Messages that are shown: the last ones. */
+/** The number of latest messages to show. */
 const MESSAGES = 20;
 
 /** @param {import('./page.js').Page} page */
@@ -20,7 +20,7 @@ export function show(page) {
     many: 'topics',
     columns: [
       { head: 'Messages', isNumber: true, cell: ({ topic }) => topic.next - topic.first },
-      { head: 'Most behind', cell: ({ consumers }) => behind(consumers) },
+      { head: 'Highest lag', cell: ({ consumers }) => behind(consumers) },
     ],
     load: async (name, signal) => {
       const path = `/v1/topics/${segment(name)}`;
@@ -31,8 +31,8 @@ export function show(page) {
       return { topic, consumers, messages };
     },
     detail,
-    none: same("caucus topic publish news 'hello'"),
-    commands: same('caucus topic list', curl('/v1/topics')),
+    none: cliHint("caucus topic publish news 'hello'"),
+    commands: cliHint('caucus topic list', curl('/v1/topics')),
   });
 }
 
@@ -62,17 +62,17 @@ function detail(name, { topic, consumers, messages }, reload) {
         h('dd', null, topic.next > topic.first ? `${topic.first}–${topic.next - 1}` : 'none'),
       ),
       h('div', null, h('dt', null, 'size'), h('dd', null, size(topic.bytes))),
-      h('div', null, h('dt', null, 'kept'), h('dd', null, limits.join(', ') || 'everything')),
+      h('div', null, h('dt', null, 'retention'), h('dd', null, limits.join(', ') || 'unlimited')),
     ),
     table(
       'Consumers',
       [
         { head: 'Consumer', cell: (consumer) => [consumer.consumer, consumer.shared && [' ', badge('shared')]] },
         { head: 'Acknowledged', isNumber: true, cell: (consumer) => consumer.acked },
-        { head: 'Behind', isNumber: true, cell: (consumer) => consumer.lag },
-        { head: 'With members', isNumber: true, cell: (consumer) => consumer.pending ?? '–' },
+        { head: 'Lag', isNumber: true, cell: (consumer) => consumer.lag },
+        { head: 'Pending', isNumber: true, cell: (consumer) => consumer.pending ?? '–' },
         {
-          head: 'Change',
+          head: 'Actions',
           cell: (consumer) =>
             h(
               'button',
@@ -88,10 +88,10 @@ function detail(name, { topic, consumers, messages }, reload) {
       ],
       consumers,
       (consumer) => consumer.consumer,
-      'It has no durable consumers.',
+      'No durable consumers.',
     ),
     table(
-      'The last messages',
+      'Latest messages',
       [
         { head: 'Offset', isNumber: true, cell: (message) => message.offset },
         { head: 'Time', cell: (message) => moment(message.time_ms) },
@@ -100,7 +100,7 @@ function detail(name, { topic, consumers, messages }, reload) {
       ],
       [...messages].reverse(),
       (message) => message.offset,
-      'It has no messages.',
+      'No messages.',
     ),
     h(
       'form',
@@ -109,23 +109,23 @@ function detail(name, { topic, consumers, messages }, reload) {
       h('button', null, 'Publish'),
       h('button', { type: 'button', class: 'danger', onclick: () => void remove(name, reload) }, 'Delete the topic'),
     ),
-    same(`caucus topic subscribe ${quoted(name)} --from first`, curl(`/v1/topics/${encodeURIComponent(name)}`)),
+    cliHint(`caucus topic subscribe ${quoted(name)} --from first`, curl(`/v1/topics/${encodeURIComponent(name)}`)),
   ];
 }
 
 /** @param {string} name @param {SubmitEvent} event @param {() => void} reload */
 async function publish(name, event, reload) {
-  const { text } = sent(event);
+  const { text } = formValues(event);
   const form = /** @type {HTMLFormElement} */ (event.target);
   const question = {
     title: `Publish to ${name}?`,
-    text: h('p', null, 'All who read the topic get: ', h('code', null, text)),
+    text: h('p', null, 'All subscribers will receive: ', h('code', null, text)),
     yes: 'Publish',
   };
   const isDone = await act(question, async () => {
     const headers = { 'content-type': 'text/plain' };
-    const answer = await ask(`/v1/topics/${segment(name)}/message`, { method: 'POST', body: text, headers });
-    return `It was published at offset ${(await answer.json()).first}.`;
+    const response = await request(`/v1/topics/${segment(name)}/message`, { method: 'POST', body: text, headers });
+    return `The message was published at offset ${(await response.json()).first}.`;
   });
   if (isDone) form.reset();
   reload();
@@ -133,7 +133,7 @@ async function publish(name, event, reload) {
 
 /** @param {string} name @param {any} consumer @param {() => void} reload */
 async function drop(name, { consumer }, reload) {
-  const text = h('p', null, 'What it has acknowledged is forgotten. The messages stay.');
+  const text = h('p', null, 'The consumer’s acknowledgements are discarded. The messages are kept.');
   await act({ title: `Remove the consumer ${consumer}?`, text, yes: 'Remove', isDanger: true }, async () => {
     await change('DELETE', `/v1/topics/${segment(name)}/consumers/${segment(consumer)}`);
     return `The consumer ${consumer} was removed.`;
@@ -143,7 +143,10 @@ async function drop(name, { consumer }, reload) {
 
 /** @param {string} name @param {() => void} reload */
 async function remove(name, reload) {
-  const text = [h('p', null, 'All its messages and consumers go.'), same(`caucus topic delete ${quoted(name)}`)];
+  const text = [
+    h('p', null, 'All messages and consumers of the topic will be deleted.'),
+    cliHint(`caucus topic delete ${quoted(name)}`),
+  ];
   await act({ title: `Delete the topic ${name}?`, text, yes: 'Delete', isDanger: true }, async () => {
     await change('DELETE', `/v1/topics/${segment(name)}`);
     return `The topic ${name} was deleted.`;

@@ -1,11 +1,11 @@
 // @ts-check
-/** What clients ask this node, how long it takes, and what fails. */
+/** The traffic page: this node's request rate, latency and errors. */
 
 import { curl } from './api.js';
 import { chart } from './chart.js';
 import { EVERY, sample, samples } from './metrics.js';
 import { every } from './page.js';
-import { same, table } from './ui.js';
+import { cliHint, table } from './ui.js';
 import { h, patch } from './view.js';
 
 const SPAN = 300_000;
@@ -36,29 +36,29 @@ export async function show(page) {
       h(
         'p',
         { class: 'quiet' },
-        `Requests that ${location.host} has answered, without probes and this console. Refused is 4xx, failed is 5xx.`,
+        `Requests that ${location.host} has served, excluding probes and this console. Rejected means 4xx; failed means 5xx.`,
       ),
       h(
         'div',
         { class: 'charts' },
-        chart('Requests a second', times, [line('all', 'one', 'requests')], number, SPAN),
+        chart('Requests per second', times, [line('all', 'one', 'requests')], number, SPAN),
         chart('Latency', times, [line('p50', 'one', 'p50'), line('p99', 'two', 'p99')], duration, SPAN),
-        chart('Errors a second', times, [line('refused', 'two', 'refused'), line('failed', 'bad', 'failed')], number, SPAN),
+        chart('Errors per second', times, [line('rejected', 'two', 'refused'), line('failed', 'bad', 'failed')], number, SPAN),
       ),
       table(
-        'Routes, in the last seconds',
+        'Routes in the last interval',
         [
           { head: 'Route', cell: (route) => h('code', null, route.path) },
           { head: 'Requests/s', isNumber: true, cell: (route) => number(route.requests) },
-          { head: 'Refused/s', isNumber: true, cell: (route) => number(route.refused) },
+          { head: 'Rejected/s', isNumber: true, cell: (route) => number(route.refused) },
           { head: 'Failed/s', isNumber: true, cell: (route) => number(route.failed) },
           { head: 'p99', isNumber: true, cell: (route) => duration(route.p99) },
         ],
         samples.at(-1)?.routes ?? [],
         (route) => route.path,
-        'No requests in the last seconds.',
+        'No requests in the last interval.',
       ),
-      same(curl('/metrics'), 'caucus top'),
+      cliHint(curl('/metrics'), 'caucus top'),
     );
   };
   draw();

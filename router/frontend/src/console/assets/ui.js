@@ -1,17 +1,17 @@
 // @ts-check
-/** Parts that pages are made of: questions, notices, tables, hints. */
+/** Shared components: confirmation dialogs, notifications, tables and hints. */
 
 import { Problem } from './api.js';
 import { h } from './view.js';
 
 const NOTICE_MS = 8_000;
 const NOTICES = 3;
-/** Rows of a table that are drawn at a time. */
+/** The number of table rows per page. */
 const ROWS = 25;
 
 /** @typedef {import('./view.js').Child} Child */
 
-/** Tells what came of something. @param {string} text @param {boolean} [isBad] */
+/** Shows a notification with the outcome of an action. @param {string} text @param {boolean} [isBad] */
 export function notice(text, isBad = false) {
   const place = /** @type {HTMLElement} */ (document.getElementById('notices'));
   const remove = () => box.remove();
@@ -24,14 +24,14 @@ export function notice(text, isBad = false) {
   );
   place.append(box);
   while (place.children.length > NOTICES) place.firstElementChild?.remove();
-  // What went wrong stays until it is read.
+  // An error stays until it is dismissed.
   if (!isBad) setTimeout(remove, NOTICE_MS);
 }
 
-/** The API's words about a failure. @param {unknown} error */
-export function words(error) {
+/** Formats an error for display. @param {unknown} error */
+export function errorMessage(error) {
   if (!(error instanceof Problem)) return String(error);
-  const unknown = error.outcome === 'unknown' ? ' It may have happened: look before you repeat it.' : '';
+  const unknown = error.outcome === 'unknown' ? ' The change may have been applied; check before retrying.' : '';
   const title = error.detail.startsWith(error.title) ? '' : `${error.title}: `;
   return `${title}${error.detail}${error.code ? ` (${error.code})` : ''}${unknown}`;
 }
@@ -40,14 +40,18 @@ export function words(error) {
  * @typedef {object} Question
  * @property {string} title
  * @property {Child} [text]
- * @property {string} yes the word on the button
+ * @property {string} yes the label of the confirmation button
  * @property {boolean} [isDanger]
  */
 
-/** Asks before something is changed. @param {Question} question @returns {Promise<boolean>} */
+/**
+ * Shows a confirmation dialog and returns whether the user confirmed.
+ * @param {Question} question
+ * @returns {Promise<boolean>}
+ */
 export function confirmed({ title, text, yes, isDanger }) {
   return new Promise((resolve) => {
-    const answer = (/** @type {string} */ word) => () => dialog.close(word);
+    const closeWith = (/** @type {string} */ word) => () => dialog.close(word);
     const dialog = h(
       'dialog',
       { 'aria-labelledby': 'question' },
@@ -56,8 +60,8 @@ export function confirmed({ title, text, yes, isDanger }) {
       h(
         'div',
         { class: 'row end' },
-        h('button', { type: 'button', autofocus: true, onclick: answer('') }, 'Cancel'),
-        h('button', { type: 'button', class: isDanger ? 'danger' : 'main', onclick: answer('yes') }, yes),
+        h('button', { type: 'button', autofocus: true, onclick: closeWith('') }, 'Cancel'),
+        h('button', { type: 'button', class: isDanger ? 'danger' : 'main', onclick: closeWith('yes') }, yes),
       ),
     );
     dialog.onclose = () => {
@@ -70,9 +74,9 @@ export function confirmed({ title, text, yes, isDanger }) {
 }
 
 /**
- * Asks, does it, and says what came of it. Whether it was done.
+ * Runs an action after an optional confirmation, and reports the outcome. Returns whether the action succeeded.
  * @param {Question | null} question
- * @param {() => Promise<string | void>} work gives the words about what it did, if that can't be seen
+ * @param {() => Promise<string | void>} work returns a success message, unless the result is visible on the page
  */
 export async function act(question, work) {
   if (question && !(await confirmed(question))) return false;
@@ -81,17 +85,17 @@ export async function act(question, work) {
     if (done) notice(done);
     return true;
   } catch (error) {
-    notice(words(error), true);
+    notice(errorMessage(error), true);
     return false;
   }
 }
 
-/** How to get the same without a browser. @param {...string} commands */
-export function same(...commands) {
+/** Renders the equivalent terminal commands. @param {...string} commands */
+export function cliHint(...commands) {
   return h(
     'p',
     { class: 'same' },
-    'The same in a terminal: ',
+    'Command-line equivalent: ',
     commands.map((command, at) => [at ? ' or ' : '', h('code', null, command)]),
   );
 }
@@ -104,12 +108,12 @@ export function same(...commands) {
  */
 
 /**
- * A table; on narrow screens each row is a card.
+ * Renders a table. On narrow screens each row becomes a card.
  * @param {string} caption
  * @param {Column[]} columns
  * @param {any[]} rows
  * @param {(row: any) => string | number} key
- * @param {string} [none] instead of a table without rows
+ * @param {string} [none] the text to show if there are no rows
  */
 export function table(caption, columns, rows, key, none) {
   if (rows.length === 0) return h('p', { class: 'quiet' }, none ?? 'None.');
@@ -141,9 +145,9 @@ export function table(caption, columns, rows, key, none) {
   );
 }
 
-/** Shows long lists in parts, and finds rows in them. */
+/** Paginates and filters long lists. */
 export class Pager {
-  /** @param {() => void} draw @param {(row: any) => string} text what is searched */
+  /** @param {() => void} draw @param {(row: any) => string} text returns the searchable text of a row */
   constructor(draw, text) {
     this.draw = draw;
     this.text = text;
@@ -151,7 +155,12 @@ export class Pager {
     this.wanted = '';
   }
 
-  /** The rows to draw, and what chooses them. @param {any[]} all @param {string} label @returns {[any[], Child]} */
+  /**
+   * Returns the rows of the current page and the paging controls.
+   * @param {any[]} all
+   * @param {string} label
+   * @returns {[any[], Child]}
+   */
   of(all, label) {
     const wanted = this.wanted.toLowerCase();
     const found = wanted ? all.filter((row) => this.text(row).toLowerCase().includes(wanted)) : all;
@@ -172,7 +181,7 @@ export class Pager {
       'div',
       { class: 'row' },
       h('label', null, `Find ${label} `, h('input', { type: 'search', oninput: search })),
-      h('button', { type: 'button', disabled: this.at === 0, onclick: go(-1) }, 'Back'),
+      h('button', { type: 'button', disabled: this.at === 0, onclick: go(-1) }, 'Previous'),
       h(
         'span',
         { role: 'status' },
@@ -184,21 +193,25 @@ export class Pager {
   }
 }
 
-/** A word with a colour; the word says it all. @param {string} word @param {'good' | 'warn' | 'bad' | ''} [kind] */
+/**
+ * Renders a coloured badge. The text must be clear without the colour.
+ * @param {string} word
+ * @param {'good' | 'warn' | 'bad' | ''} [kind]
+ */
 export function badge(word, kind = '') {
   return h('span', { class: `badge ${kind}` }, word);
 }
 
-/** The state of a stream. @param {import('./stream.js').State} state @param {Problem} [problem] */
+/** Renders the connection state of a stream. @param {import('./stream.js').State} state @param {Problem} [problem] */
 export function streamState(state, problem) {
   /** @type {Record<string, [string, 'good' | 'warn' | 'bad' | '']>} */
   const states = {
     connecting: ['connecting', ''],
     live: ['live', 'good'],
-    broken: ['broken, connecting again', 'warn'],
+    broken: ['disconnected, reconnecting', 'warn'],
     ended: ['ended', 'bad'],
   };
-  return h('span', { role: 'status' }, badge(...states[state]), problem ? ` ${words(problem)}` : null);
+  return h('span', { role: 'status' }, badge(...states[state]), problem ? ` ${errorMessage(problem)}` : null);
 }
 
 /** @param {number | null | undefined} bytes */
@@ -221,13 +234,13 @@ export function moment(ms) {
   return new Date(ms).toLocaleString();
 }
 
-/** A field of a form with its label. @param {string} label @param {any} control @param {string} [hint] */
+/** Renders a form field with its label. @param {string} label @param {any} control @param {string} [hint] */
 export function labelled(label, control, hint) {
   return h('label', { class: 'field' }, h('span', null, label), control, hint ? h('small', null, hint) : null);
 }
 
-/** The fields of a form that was sent, by name. @param {SubmitEvent} event @returns {Record<string, string>} */
-export function sent(event) {
+/** Returns the fields of a submitted form, by name. @param {SubmitEvent} event @returns {Record<string, string>} */
+export function formValues(event) {
   event.preventDefault();
   const fields = new FormData(/** @type {HTMLFormElement} */ (event.target));
   return Object.fromEntries([...fields].map(([name, value]) => [name, String(value)]));

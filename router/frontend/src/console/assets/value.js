@@ -1,12 +1,12 @@
 // @ts-check
-/** Values as people read them, by their media type. */
+/** Formats values for display according to their media type. */
 
 import { fromBase64, hex, textOf, utf8 } from './bytes.js';
-import { Written, pretty } from './exact.js';
+import { RawJson, pretty } from './exact.js';
 import { size } from './ui.js';
 import { h } from './view.js';
 
-/** Longer values are cut where they are only looked at. */
+/** Longer values are truncated in read-only views. */
 const SHOWN = 200_000;
 
 /** @typedef {import('./bytes.js').Bytes} Bytes */
@@ -23,9 +23,9 @@ function isInteger(type) {
 }
 
 /**
- * The value of a record, whose `value` is `Written`.
+ * Extracts the value of a record whose `value` member is `RawJson`.
  * @param {any} record
- * @returns {Value | null} `null`: it has none
+ * @returns {Value | null} `null` if the record has no value
  */
 export function valueOf(record) {
   const type = record.content_type ?? '';
@@ -33,23 +33,23 @@ export function valueOf(record) {
     const bytes = fromBase64(record.value64);
     return { text: textOf(bytes), bytes, isJson: false, type };
   }
-  if (!(record.value instanceof Written)) return null;
+  if (!(record.value instanceof RawJson)) return null;
   const { json } = record.value;
   if (isJson(type) || isInteger(type)) return { text: json, bytes: null, isJson: isJson(type), type };
   return { text: JSON.parse(json), bytes: null, isJson: false, type };
 }
 
-/** With a line for each part of JSON, so that it can be read and compared. @param {Value | null} value @returns {string} */
+/** Formats a value as lines for display and diffs. JSON is pretty-printed. @param {Value | null} value @returns {string} */
 export function lines(value) {
   if (!value) return '';
   if (value.text === null) return hex(value.bytes ?? utf8(''));
   return value.isJson ? pretty(value.text) : value.text;
 }
 
-/** On one line, for lists. @param {Value | null} value */
+/** Formats a value on one line, for lists. @param {Value | null} value */
 export function brief(value) {
   if (!value) return '';
-  if (value.text === null) return `${size(value.bytes?.length)} that aren’t UTF-8`;
+  if (value.text === null) return `${size(value.bytes?.length)} of binary data`;
   const start = value.text.slice(0, 200).replace(/\s+/g, ' ');
   return value.text.length > 200 ? `${start}…` : start;
 }
@@ -67,6 +67,6 @@ export function full(value) {
       value.text === null && h('strong', null, ', not UTF-8: shown as bytes'),
     ),
     h('pre', { tabindex: 0, role: 'region', 'aria-label': 'Value' }, text.slice(0, SHOWN)),
-    text.length > SHOWN && h('p', { class: 'quiet' }, `The first ${size(SHOWN)} of ${size(text.length)}.`),
+    text.length > SHOWN && h('p', { class: 'quiet' }, `Showing the first ${size(SHOWN)} of ${size(text.length)}.`),
   ];
 }

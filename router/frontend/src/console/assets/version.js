@@ -1,12 +1,12 @@
 // @ts-check
-/** One configured value: its versions, what differs between them, the way back, and a new version. */
+/** The detail view of a configuration entry: versions, diffs, rollback and publishing. */
 
-import { Problem, ask, change, configPath, curl, get, getExact, quoted } from './api.js';
+import { Problem, request, change, configPath, curl, get, getExact, quoted } from './api.js';
 import { utf8 } from './bytes.js';
 import { unified } from './diff.js';
 import { enter, fields, form } from './editor.js';
 import { to } from './page.js';
-import { act, labelled, moment, same, sent, table } from './ui.js';
+import { act, labelled, moment, cliHint, formValues, table } from './ui.js';
 import { full, valueOf } from './value.js';
 import { h } from './view.js';
 
@@ -14,19 +14,22 @@ const VERSIONS = 50;
 const TYPES = ['application/json', 'text/plain', 'application/octet-stream'];
 
 export class ConfigView {
-  /** @param {string | null} path `null`: a new one @param {string} below @param {AbortSignal} signal @param {() => void} draw */
+  /** @param {string | null} path `null` for a new entry @param {string} below @param {AbortSignal} signal @param {() => void} draw */
   constructor(path, below, signal, draw) {
     this.path = path;
     this.below = below;
     this.signal = signal;
     this.draw = draw;
-    /** `null`: it is deleted, or never was. @type {any} */
+    /** The current entry, or `null` if it was deleted or never existed. @type {any} */
     this.entry = null;
     /** @type {any[]} */
     this.versions = [];
-    /** The differences that are shown. @type {any} */
+    /** The diff that is displayed. @type {any} */
     this.diff = null;
-    /** What is being written, with the version that it is to follow. @type {{form: any, type: string, version: number} | null} */
+    /**
+     * The draft being edited, and the version that it is based on.
+     * @type {{form: any, type: string, version: number} | null}
+     */
     this.edit = path === null ? { form: form(utf8('')), type: TYPES[0], version: 0 } : null;
   }
 
@@ -60,7 +63,7 @@ export class ConfigView {
     };
     return [
       h('h2', { class: 'path' }, path),
-      entry ? full(valueOf(entry)) : h('p', { role: 'status' }, 'It has no value now.'),
+      entry ? full(valueOf(entry)) : h('p', { role: 'status' }, 'This path has no current value.'),
       h(
         'div',
         { class: 'row' },
@@ -69,7 +72,7 @@ export class ConfigView {
       ),
       this.history(),
       this.diff && differences(this.diff),
-      same(`caucus config get ${quoted(path ?? '')}`, curl(configPath(path ?? ''))),
+      cliHint(`caucus config get ${quoted(path ?? '')}`, curl(configPath(path ?? ''))),
     ];
   }
 
@@ -77,14 +80,14 @@ export class ConfigView {
     const newest = this.versions[0]?.version;
     const compare = (/** @type {number} */ version) => () => void this.compare(version);
     return table(
-      'Versions, the newest first',
+      'Versions, newest first',
       [
         { head: 'Version', isNumber: true, cell: ({ version }) => version },
         { head: 'Author', cell: ({ author }) => author || '–' },
         { head: 'Comment', cell: ({ comment }) => comment || '–' },
         { head: 'Time', cell: ({ time_ms }) => moment(time_ms) },
         {
-          head: 'Do',
+          head: 'Actions',
           cell: ({ version }) =>
             h(
               'span',
@@ -116,7 +119,7 @@ export class ConfigView {
       ],
       this.versions,
       ({ version }) => version,
-      'It has no versions.',
+      'No versions.',
     );
   }
 
@@ -140,12 +143,12 @@ export class ConfigView {
     const text = [
       h('p', null, `The value of version ${version} is published again, as version ${newest + 1}.`),
       difference && differences(difference),
-      same(`caucus config rollback ${quoted(path)} ${version}`),
+      cliHint(`caucus config rollback ${quoted(path)} ${version}`),
     ];
     const isDone = await act({ title: `Roll ${path} back to version ${version}?`, text, yes: 'Roll back' }, async () => {
-      const comment = encodeURIComponent(`back to version ${version}`);
+      const comment = encodeURIComponent(`rollback to version ${version}`);
       const done = await change('POST', `${configPath(path)}?rollback=${version}&if_version=${expected}&comment=${comment}`);
-      return `${path} is as it was at version ${version}; that is version ${done.version}.`;
+      return `${path} was rolled back to version ${version} and published as version ${done.version}.`;
     });
     if (isDone) await this.again();
   }
@@ -153,7 +156,10 @@ export class ConfigView {
   async remove() {
     const path = this.path ?? '';
     const expected = this.version();
-    const text = [h('p', null, 'Its versions stay, and can be published again.'), same(`caucus config delete ${quoted(path)}`)];
+    const text = [
+      h('p', null, 'Earlier versions are kept and can be restored.'),
+      cliHint(`caucus config delete ${quoted(path)}`),
+    ];
     const isDone = await act({ title: `Delete ${path}?`, text, yes: 'Delete', isDanger: true }, async () => {
       await change('DELETE', `${configPath(path)}?if_version=${expected}`);
       return `${path} was deleted.`;
@@ -161,7 +167,7 @@ export class ConfigView {
     if (isDone) await this.again();
   }
 
-  /** As conditions have it: a value that was deleted has none. */
+  /** Returns the version for `if_version` conditions: 0 if the entry does not exist. */
   version() {
     return this.entry ? (this.versions[0]?.version ?? 0) : 0;
   }
@@ -201,8 +207,8 @@ export class ConfigView {
         'p',
         { class: 'quiet' },
         version
-          ? `It is published if version ${version} is still the newest.`
-          : 'It is published if there is no such value yet.',
+          ? `Publishing succeeds only if version ${version} is still the newest.`
+          : 'Publishing succeeds only if the path has no value yet.',
       ),
       h(
         'div',
@@ -210,25 +216,25 @@ export class ConfigView {
         h('button', { class: 'main' }, 'Publish'),
         h('button', { type: 'button', onclick: cancel }, 'Cancel'),
       ),
-      same(`caucus config set PATH VALUE --if-version ${version}`),
+      cliHint(`caucus config set PATH VALUE --if-version ${version}`),
     );
   }
 
   /** @param {SubmitEvent} event */
   async publish(event) {
     const { edit } = this;
-    const typed = sent(event);
+    const typed = formValues(event);
     const path = this.path ?? typed.path;
     if (!edit) return;
     const isDone = await act(null, async () => {
       const query = new URLSearchParams({ author: typed.author, comment: typed.comment, if_version: String(edit.version) });
       const body = edit.form.read(typed.value);
-      const answer = await ask(`${configPath(path)}?${query}`, {
+      const response = await request(`${configPath(path)}?${query}`, {
         method: 'PUT',
         body,
         headers: { 'content-type': typed.type },
       });
-      return `${path} is published as version ${(await answer.json()).version}.`;
+      return `${path} was published as version ${(await response.json()).version}.`;
     });
     if (!isDone) return;
     if (this.path === null) {
@@ -240,13 +246,13 @@ export class ConfigView {
   }
 }
 
-/** As the API tells them. @param {any} diff */
+/** Renders a diff that the API returned. @param {any} diff */
 function differences({ from, to, changes, unified: text, same: isSame, more }) {
-  // Numbers of versions are under the same names as values.
+  // The version numbers are raw JSON too, because they use the same member names as the values.
   const title = h('h3', null, `From version ${from.json} to ${to.json}`);
   if (text !== undefined) return h('div', { class: 'box' }, title, unified(text));
   if (!changes) return h('div', { class: 'box' }, title, h('p', null, isSame ? 'No difference.' : 'The bytes differ.'));
-  const side = (/** @type {any} */ value) => (value ? h('code', null, value.json) : h('em', null, 'nothing'));
+  const side = (/** @type {any} */ value) => (value ? h('code', null, value.json) : h('em', null, 'absent'));
   return h(
     'div',
     { class: 'box' },
@@ -254,7 +260,7 @@ function differences({ from, to, changes, unified: text, same: isSame, more }) {
     table(
       'Differences',
       [
-        { head: 'At', cell: ({ at }) => h('code', null, at || 'all of it') },
+        { head: 'Path', cell: ({ at }) => h('code', null, at || 'whole value') },
         { head: 'From', cell: (change) => h('del', null, side(change.from)) },
         { head: 'To', cell: (change) => h('ins', null, side(change.to)) },
       ],
@@ -262,6 +268,6 @@ function differences({ from, to, changes, unified: text, same: isSame, more }) {
       ({ at }) => at,
       'No difference.',
     ),
-    more && h('p', { class: 'quiet' }, 'There are more.'),
+    more && h('p', { class: 'quiet' }, 'Further differences are not shown.'),
   );
 }

@@ -1,9 +1,9 @@
 // @ts-check
 /**
- * Elements made of data. Texts become text nodes and nothing else, so there is no way to put markup in.
+ * A minimal DOM library. Strings always become text nodes, so markup cannot be injected.
  *
- * A page draws all of itself each time, and `patch` changes only what differs: focus, scrolling, and what somebody is
- * typing stay.
+ * A page re-renders completely each time, and `patch` applies only the differences. This preserves focus, scroll position and
+ * unsaved input.
  */
 
 /** @typedef {Node | string | number | null | undefined | false} Leaf */
@@ -13,13 +13,13 @@
 const SVG = 'http://www.w3.org/2000/svg';
 const SVG_TAGS = new Set(['svg', 'path', 'circle', 'line', 'polyline', 'polygon', 'text', 'g', 'title', 'rect']);
 
-/** The handlers of each element, by the name of their property. @type {WeakMap<Node, Record<string, any>>} */
+/** The event handlers of each element, by property name. @type {WeakMap<Node, Record<string, any>>} */
 const handlers = new WeakMap();
-/** What tells a child from its neighbours. @type {WeakMap<Node, string>} */
+/** The key that identifies a child among its siblings. @type {WeakMap<Node, string>} */
 const keys = new WeakMap();
 
 /**
- * An element. `on…` are handlers, `key` tells it from its neighbours when they are drawn anew, `style` is an object.
+ * Creates an element. `on…` props are event handlers, `key` identifies the element across renders, and `style` is an object.
  * @param {string} tag
  * @param {Props | null} [props]
  * @param {...Child} children
@@ -57,7 +57,7 @@ function append(parent, children) {
   }
 }
 
-/** What isn't there keeps its place, so that its neighbours stay themselves. @param {Leaf} child @returns {Node} */
+/** An absent child becomes a placeholder, so its siblings keep their positions. @param {Leaf} child @returns {Node} */
 function nodeOf(child) {
   if (child instanceof Node) return child;
   if (child === null || child === undefined || child === false) return document.createComment('');
@@ -65,7 +65,7 @@ function nodeOf(child) {
 }
 
 /**
- * Makes the children of an element these.
+ * Updates the children of `parent` to match `children`.
  * @param {Element} parent
  * @param {...Child} children
  */
@@ -76,7 +76,7 @@ export function patch(parent, ...children) {
   const wasHere = focused instanceof HTMLElement && parent.contains(focused);
   patchChildren(parent, fresh);
   if (!wasHere || focused === document.activeElement) return;
-  // What had the focus may be gone: then whoever works by keyboard goes on at the top of the page, not of the window.
+  // If the focused element was removed, keyboard navigation continues at the page title instead of the top of the window.
   const next = focused.isConnected ? focused : document.getElementById('title');
   next?.focus({ preventScroll: true });
 }
@@ -138,14 +138,14 @@ function morph(old, next) {
 /** @param {Element} old @param {Element} next */
 function morphAttributes(old, next) {
   for (const { name } of [...old.attributes]) {
-    // Whoever has opened something keeps it open.
+    // An element that the user has expanded stays open.
     const isTheirs = name === 'open' || name === 'style';
     if (!next.hasAttribute(name) && !isTheirs) old.removeAttribute(name);
   }
   for (const { name, value } of [...next.attributes]) {
     if (name !== 'style' && old.getAttribute(name) !== value) old.setAttribute(name, value);
   }
-  // The policy of the page lets styles be set, but not as attributes.
+  // The content security policy allows styles through the CSSOM, but not as attributes.
   const [styled, style] = [/** @type {HTMLElement} */ (old).style, /** @type {HTMLElement} */ (next).style];
   if (styled.cssText !== style.cssText) styled.cssText = style.cssText;
 }

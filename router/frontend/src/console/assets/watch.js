@@ -1,16 +1,16 @@
 // @ts-check
-/** Changes as they happen. */
+/** The page of live changes. */
 
 import { curl, quoted } from './api.js';
 import { field, percent, shown } from './bytes.js';
 import { read } from './exact.js';
 import { bytesOf, to, withBytes } from './page.js';
 import { follow } from './stream.js';
-import { labelled, same, sent, streamState, table } from './ui.js';
+import { labelled, cliHint, formValues, streamState, table } from './ui.js';
 import { brief, valueOf } from './value.js';
 import { h, patch } from './view.js';
 
-/** Changes that are kept on the page. */
+/** The maximum number of changes kept on the page. */
 const KEPT = 200;
 
 /** @param {import('./page.js').Page} page */
@@ -26,14 +26,14 @@ export async function show({ root, signal, params }) {
   let stream = ['connecting', undefined];
 
   const onsubmit = (/** @type {SubmitEvent} */ event) => {
-    location.hash = to('watch', { prefix: sent(event).prefix });
+    location.hash = to('watch', { prefix: formValues(event).prefix });
   };
   const clear = () => {
     changes = [];
     draw();
   };
   const draw = () => {
-    const what = key ? `the key ${shown(key)}` : prefix?.length ? `keys that begin with ${shown(prefix)}` : 'all keys';
+    const what = key ? `the key ${shown(key)}` : prefix?.length ? `keys with the prefix ${shown(prefix)}` : 'all keys';
     const word = key ? ` ${quoted(shown(key))}` : prefix?.length ? ` --prefix ${quoted(shown(prefix))}` : '';
     patch(
       root,
@@ -41,7 +41,7 @@ export async function show({ root, signal, params }) {
         'form',
         { class: 'row', onsubmit },
         labelled(
-          'Keys that begin with',
+          'Key prefix',
           h('input', {
             name: 'prefix',
             type: 'search',
@@ -55,7 +55,7 @@ export async function show({ root, signal, params }) {
       ),
       h('p', { class: 'row' }, streamState(...stream), h('span', null, `${what}, ${count} changes so far`)),
       table(
-        'The last changes, the newest first',
+        'Latest changes, newest first',
         [
           { head: 'Revision', isNumber: true, cell: (change) => change.revision },
           { head: 'Time', cell: (change) => change.time },
@@ -67,10 +67,10 @@ export async function show({ root, signal, params }) {
         (change) => change.number,
         'Nothing has changed since this page was opened.',
       ),
-      same(`caucus watch${word}`, curl(`/v1/watch${range}`, '-N')),
+      cliHint(`caucus watch${word}`, curl(`/v1/watch${range}`, '-N')),
     );
   };
-  // Thousands of changes a second are drawn once a frame.
+  // Render at most once per frame, because thousands of changes may arrive per second.
   const soon = () => {
     frame ||= requestAnimationFrame(() => {
       frame = 0;
@@ -101,7 +101,7 @@ export async function show({ root, signal, params }) {
       changes.unshift({
         number: (count += 1),
         time: '',
-        type: 'some changes are compacted and can’t be shown',
+        type: 'some changes were compacted and cannot be shown',
         revision: '',
         key: new Uint8Array(),
         value: '',

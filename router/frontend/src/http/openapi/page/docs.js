@@ -1,11 +1,11 @@
 'use strict';
-// Shows the description of the API, and sends requests as somebody fills them in. Whatever comes from the node is text.
+// Renders the OpenAPI document and sends requests from its forms. Data from the node is always inserted as text.
 
-/** The most that is shown of a stream, in characters. */
+/** The maximum number of characters of a stream to display. */
 const SHOWN_MAX = 100000;
 let api;
 
-/** An element with attributes and what is in it: elements, or text. */
+/** Creates an element with attributes and children (elements or text). */
 function make(name, attributes, ...inside) {
   const element = document.createElement(name);
   for (const [key, value] of Object.entries(attributes || {})) {
@@ -16,7 +16,7 @@ function make(name, attributes, ...inside) {
   return element;
 }
 
-/** Text in which words between backquotes are code. */
+/** Renders text in which backticks delimit code. */
 function prose(text) {
   return String(text || '').split('`').map((part, at) => (at % 2 ? make('code', {}, part) : part));
 }
@@ -26,7 +26,7 @@ function resolve(schema) {
   return api.components.schemas[schema.$ref.split('/').pop()] || {};
 }
 
-/** The type of a schema in a few words, as people write types down. */
+/** Returns a short type expression for a schema. */
 function type(schema) {
   if (schema === true || !schema) return 'any';
   if (schema.$ref) return schema.$ref.split('/').pop();
@@ -38,7 +38,7 @@ function type(schema) {
   return [schema.type || 'any'].flat().join(' | ');
 }
 
-/** A schema with the fields of its objects, one a line. */
+/** Formats a schema with one line for each object field. */
 function outline(schema, indent = '', seen = []) {
   const name = schema && schema.$ref;
   if (name && seen.includes(name)) return type(schema);
@@ -52,14 +52,14 @@ function outline(schema, indent = '', seen = []) {
   if (!fields.length) return type(it);
   const required = it.required || [];
   const lines = fields.map(([field, of]) => {
-    const said = of.description ? `   // ${of.description.replace(/\s+/g, ' ')}` : '';
+    const comment = of.description ? `   // ${of.description.replace(/\s+/g, ' ')}` : '';
     const mark = required.includes(field) ? '' : '?';
-    return `${indent}  ${field}${mark}: ${outline(of, `${indent}  `, all)}${said}`;
+    return `${indent}  ${field}${mark}: ${outline(of, `${indent}  `, all)}${comment}`;
   });
   return `{\n${lines.join('\n')}\n${indent}}`;
 }
 
-/** A body to begin with: the fields that must be there. */
+/** Returns an example body with the required fields. */
 function example(schema, depth = 0) {
   const it = resolve(schema);
   const ways = it.anyOf || it.oneOf;
@@ -82,17 +82,17 @@ function control(param) {
     const options = ['', ...choices].map((one) => make('option', { value: String(one) }, String(one)));
     return make('select', attributes, ...options);
   }
-  return make('input', { ...attributes, placeholder: 'example' in param ? `such as ${param.example}` : type(schema) });
+  return make('input', { ...attributes, placeholder: 'example' in param ? `e.g. ${param.example}` : type(schema) });
 }
 
-/** The request that a form describes. */
+/** Builds the request that a form describes. */
 function request(method, path, form) {
   const query = [];
   const headers = {};
   for (const input of form.querySelectorAll('[data-in]')) {
     const { name, value } = input;
     if (value === '') {
-      if (input.required) throw new Error(`${name} is missing`);
+      if (input.required) throw new Error(`${name} is required`);
     } else if (input.dataset.in === 'path') path = path.replace(`{${name}}`, encodeURIComponent(value));
     else if (input.dataset.in === 'query') query.push(`${name}=${encodeURIComponent(value)}`);
     else headers[name] = value;
@@ -103,12 +103,12 @@ function request(method, path, form) {
     options.body = body.value;
     headers['Content-Type'] = form.querySelector('[data-media]').value;
   }
-  // Beside this page, wherever a proxy has put it.
+  // The URL is relative to this page, so it also works under a proxy's path prefix.
   const url = new URL(`..${path}${query.length ? `?${query.join('&')}` : ''}`, location.href);
   return { url, options };
 }
 
-/** The same for a shell. */
+/** Formats a request as a `curl` command. */
 function curl({ url, options }) {
   const quote = (text) => `'${text.replaceAll("'", "'\\''")}'`;
   const headers = Object.entries(options.headers).map(([name, value]) => `-H ${quote(`${name}: ${value}`)}`);
@@ -117,7 +117,7 @@ function curl({ url, options }) {
 }
 
 function readable(text, mediaType) {
-  // Numbers that a script can't hold would be shown as others.
+  // Parsing would round numbers that exceed JavaScript's precision.
   if (!/json$/.test(mediaType) || /\d{16}/.test(text)) return text;
   try {
     return JSON.stringify(JSON.parse(text), null, 2);
@@ -126,19 +126,19 @@ function readable(text, mediaType) {
   }
 }
 
-/** Sends a request, and shows its answer as it comes. */
-async function send(asked, shown, signal) {
+/** Sends a request and displays the response as it arrives. */
+async function send(prepared, shown, signal) {
   const begun = performance.now();
-  const answer = await fetch(asked.url, { ...asked.options, signal, cache: 'no-store', redirect: 'error' });
+  const response = await fetch(prepared.url, { ...prepared.options, signal, cache: 'no-store', redirect: 'error' });
   const took = Math.round(performance.now() - begun);
-  const mediaType = (answer.headers.get('content-type') || '').split(';')[0];
+  const mediaType = (response.headers.get('content-type') || '').split(';')[0];
   const head = ['etag', 'allow', 'caucus-revision', 'caucus-position', 'retry-after'];
-  const lines = head.filter((name) => answer.headers.has(name)).map((name) => `${name}: ${answer.headers.get(name)}`);
-  const top = [`${answer.status} ${answer.statusText}, ${took} ms`, ...lines, ''].join('\n');
-  shown.classList.toggle('wrong', answer.status >= 400);
+  const lines = head.filter((name) => response.headers.has(name)).map((name) => `${name}: ${response.headers.get(name)}`);
+  const top = [`${response.status} ${response.statusText}, ${took} ms`, ...lines, ''].join('\n');
+  shown.classList.toggle('wrong', response.status >= 400);
   shown.textContent = top;
-  if (!answer.body) return;
-  const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
+  if (!response.body) return;
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let text = '';
   for (let next = await reader.read(); !next.done; next = await reader.read()) {
     text = (text + next.value).slice(-SHOWN_MAX);
@@ -166,8 +166,8 @@ function trial(method, path, operation, form) {
     }
   };
   const buttons = [
-    make('button', { onclick: act((asked, signal) => send(asked, shown, signal)) }, 'Send'),
-    make('button', { type: 'button', onclick: act((asked) => { shown.textContent = curl(asked); }) }, 'As curl'),
+    make('button', { onclick: act((prepared, signal) => send(prepared, shown, signal)) }, 'Send'),
+    make('button', { type: 'button', onclick: act((prepared) => { shown.textContent = curl(prepared); }) }, 'As curl'),
     make('button', { type: 'button', onclick: () => under && under.abort() }, 'Stop'),
   ];
   form.append(...buttons, shown);
@@ -190,20 +190,20 @@ function bodyOf(operation) {
   ];
 }
 
-function answersOf(operation) {
-  const rows = Object.entries(operation.responses).flatMap(([status, answer]) => {
-    const content = Object.entries(answer.content || {});
-    if (status >= 400) return [make('tr', {}, make('td', {}, status), make('td', {}, ...prose(answer.description)))];
-    const told = content.map(([media, of]) => {
-      const each = /event-stream|ndjson/.test(media) ? ', one by one' : '';
+function responsesOf(operation) {
+  const rows = Object.entries(operation.responses).flatMap(([status, response]) => {
+    const content = Object.entries(response.content || {});
+    if (status >= 400) return [make('tr', {}, make('td', {}, status), make('td', {}, ...prose(response.description)))];
+    const bodies = content.map(([media, of]) => {
+      const each = /event-stream|ndjson/.test(media) ? ', streamed' : '';
       return make('div', {}, make('span', { class: 'dim' }, media + each), make('pre', {}, outline(of.schema)));
     });
-    return [make('tr', {}, make('td', {}, status), make('td', {}, ...(told.length ? told : [answer.description])))];
+    return [make('tr', {}, make('td', {}, status), make('td', {}, ...(bodies.length ? bodies : [response.description])))];
   });
-  return [make('h3', {}, 'Answers'), make('table', {}, ...rows)];
+  return [make('h3', {}, 'Responses'), make('table', {}, ...rows)];
 }
 
-/** Made when it is opened: there are many. */
+/** Renders a route's form. There are many routes, so each is rendered when it is first opened. */
 function fill(route, method, path, operation) {
   const form = make('form', { class: 'body' });
   if (operation.description) form.append(make('p', {}, ...prose(operation.description)));
@@ -214,7 +214,7 @@ function fill(route, method, path, operation) {
   if (rows.length) form.append(make('h3', {}, 'Parameters'), make('table', {}, ...rows));
   form.append(...bodyOf(operation).filter((one) => one));
   trial(method, path, operation, form);
-  form.append(...answersOf(operation));
+  form.append(...responsesOf(operation));
   route.append(form);
 }
 
@@ -250,6 +250,6 @@ function search(event) {
 
 document.getElementById('search').addEventListener('input', search);
 fetch('openapi.json')
-  .then((answer) => answer.json())
+  .then((response) => response.json())
   .then((described) => { api = described; show(); })
-  .catch((error) => { document.getElementById('about').textContent = `The description can't be read: ${error.message}`; });
+  .catch((error) => { document.getElementById('about').textContent = `Failed to load the API description: ${error.message}`; });
