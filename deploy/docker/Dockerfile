@@ -1,10 +1,10 @@
 # syntax=docker/dockerfile:1
-# From the top of the repository: docker build -f deploy/docker/Dockerfile -t caucus .
+# Run from the repository root: docker build -f deploy/docker/Dockerfile -t caucus .
 FROM rust:1-bookworm AS build
-# `--build-arg options=--quick` takes half the time, and makes a slower program.
+# `--build-arg options=--quick` halves the build time and produces a slower binary.
 ARG options=
 COPY . /src
-# RocksDB's library and what cargo has compiled are kept for the next build.
+# The RocksDB library and cargo's artifacts are cached for the next build.
 RUN --mount=type=cache,target=/cache --mount=type=cache,target=/usr/local/cargo/registry \
     XDG_CACHE_HOME=/cache CARGO_TARGET_DIR=/cache/target DPKG_DEB_COMPRESSOR_TYPE=none /src/deploy/local/package $options /out
 

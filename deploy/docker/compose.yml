@@ -1,12 +1,12 @@
 # Three nodes, Prometheus and Grafana on one machine: docker compose -f deploy/docker/compose.yml up --build --wait
 #
-# Nodes answer at the ports 7400, 7410 and 7420, Prometheus at 9090, Grafana at 3000 (no login).
+# The nodes listen on ports 7400, 7410 and 7420, Prometheus on 9090, and Grafana on 3000 (no login).
 name: caucus
 
 x-node: &node
   image: caucus
   restart: unless-stopped
-  # 3 s for leads, 5 s for clients and 60 s for the storage, at most.
+  # Shutdown takes at most 3 s for leadership transfers, 5 s for clients and 60 s for storage.
   stop_grace_period: 90s
   ulimits:
     nofile: 65536
@@ -24,7 +24,7 @@ x-settings: &settings
   CAUCUS_NODE_MEMORY_BYTES: "1073741824"
   # Replaced and deleted values stay readable for four hours.
   CAUCUS_HISTORY_KEEP_SECONDS: "14400"
-  # A container whose volume was deleted joins under a new number and replaces its former node.
+  # A container whose volume was deleted joins under a new ID and replaces its former node.
   CAUCUS_CLUSTER_REJOIN_AFTER_DATA_LOSS: "true"
   CAUCUS_CLUSTER_INITIAL_PLACEMENT: >-
     [{ id = 1, peer = "caucus-1:7401" }, { id = 2, peer = "caucus-2:7401" }, { id = 3, peer = "caucus-3:7401" }]

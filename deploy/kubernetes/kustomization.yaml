@@ -1,6 +1,6 @@
 # kubectl apply -k deploy/kubernetes
 #
-# Put what is yours into a kustomization of your own, with this one among its `resources`.
+# To customize the deployment, create your own kustomization and list this one in its `resources`.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 labels:

@@ -1,4 +1,4 @@
-# For clients: any node that is ready.
+# The client service, which routes to any ready node.
 apiVersion: v1
 kind: Service
 metadata:
@@ -11,7 +11,8 @@ spec:
       port: 7400
       targetPort: client
 ---
-# Names of single nodes, for each other. They need them before any is ready.
+# The headless service that gives each node a DNS name. Nodes must resolve each other before any of
+# them is ready.
 apiVersion: v1
 kind: Service
 metadata:

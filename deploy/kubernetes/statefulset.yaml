@@ -5,7 +5,7 @@ metadata:
 spec:
   replicas: 3
   serviceName: caucus-nodes
-  # The pods are caucus-1 to caucus-3, as the nodes are numbered from 1.
+  # The pods are caucus-1 to caucus-3, because node IDs start at 1.
   ordinals:
     start: 1
   # The first start needs all pods at once. A rollout still replaces one pod at a time, but under this policy it may not check
@@ -23,7 +23,8 @@ spec:
         app.kubernetes.io/name: caucus
     spec:
       automountServiceAccountToken: false
-      # 5 s until nobody sends new clients, then 3 s for leads, 5 s for clients and 60 s for the storage, at most.
+      # Shutdown takes 5 s for endpoint removal, then at most 3 s for leadership transfers, 5 s for clients and 60 s for
+      # storage.
       terminationGracePeriodSeconds: 90
       securityContext:
         runAsNonRoot: true
@@ -35,7 +36,7 @@ spec:
           type: RuntimeDefault
       affinity:
         podAntiAffinity:
-          # Two nodes on one machine would be lost together, and a majority with them.
+          # Two nodes on one machine would fail together, and the cluster would lose its quorum.
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
@@ -61,15 +62,15 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
-            # The number that a new volume requests. The volume keeps the number that the cluster has accepted.
+            # The node ID that a new volume requests. The volume stores the ID that the cluster has accepted.
             - name: CAUCUS_NODE_ID
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
-            # A pod that has lost its volume joins under a new number and replaces its former node.
+            # A pod that has lost its volume joins under a new ID and replaces its former node.
             - name: CAUCUS_CLUSTER_REJOIN_AFTER_DATA_LOSS
               value: "true"
-            # Empty where Kubernetes (before 1.35) doesn't tell pods their zone.
+            # Empty before Kubernetes 1.35, which does not expose the zone to pods.
             - name: CAUCUS_NODE_ZONE
               valueFrom:
                 fieldRef:

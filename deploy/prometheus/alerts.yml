@@ -1,4 +1,4 @@
-# Each has an entry in docs/monitoring.md.
+# Each alert has a runbook entry in docs/monitoring.md.
 groups:
   - name: caucus-alerts
     rules:
@@ -8,7 +8,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The cluster is unavailable: some requests fail"
+          summary: "The cluster is unavailable: some requests are failing"
           runbook_url: docs/monitoring.md#caucusclusterunavailable
       - alert: CaucusClusterDegraded
         expr: max by (job) (caucus_cluster_status{job="caucus",status="degraded"}) == 1
@@ -40,7 +40,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Scheduled backups fail"
+          summary: "Scheduled backups are failing"
           runbook_url: docs/monitoring.md#caucusbackupfails
       - alert: CaucusNodeDown
         expr: up{job="caucus"} == 0
@@ -48,8 +48,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Node {{ $labels.instance }} does not answer"
-          description: "A node of three may be lost at any time; a second one takes groups with it."
+          summary: "Node {{ $labels.instance }} is unreachable"
+          description: "A group of three replicas tolerates one failed node; a second failure loses its quorum."
           runbook_url: docs/monitoring.md#caucusnodedown
       - alert: CaucusGroupWithoutLeader
         expr: etcd_server_has_leader{job="caucus"} == 0
@@ -57,7 +57,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Node {{ $labels.instance }} knows no leader of one of its groups"
+          summary: "Node {{ $labels.instance }} has no leader for one of its groups"
           description: "Requests for the keys of that group fail."
           runbook_url: docs/monitoring.md#caucusgroupwithoutleader
       - alert: CaucusReplicaStopped
@@ -67,7 +67,7 @@ groups:
           severity: critical
         annotations:
           summary: "Replicas on node {{ $labels.instance }} have stopped"
-          description: "They found their data damaged. The others serve."
+          description: "The replicas detected corrupt data. The other replicas continue to serve requests."
           runbook_url: docs/monitoring.md#caucusreplicastopped
       - alert: CaucusRequestsFail
         expr: job:caucus_failed_requests:ratio_rate5m > 0.01
@@ -75,7 +75,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $value | humanizePercentage }} of all requests fail"
+          summary: "{{ $value | humanizePercentage }} of all requests are failing"
           description: "Server errors of the HTTP API, etcd's API and ZooKeeper's protocol."
           runbook_url: docs/monitoring.md#caucusrequestsfail
       - alert: CaucusSlowRequests
@@ -84,7 +84,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "1 % of all requests take longer than {{ $value | humanizeDuration }}"
+          summary: "The p99 request latency is {{ $value | humanizeDuration }}"
           runbook_url: docs/monitoring.md#caucusslowrequests
       - alert: CaucusSlowDisk
         expr: instance:caucus_raft_log_sync_seconds:p99_rate5m > 0.25
@@ -93,7 +93,7 @@ groups:
           severity: warning
         annotations:
           summary: "The disk of node {{ $labels.instance }} takes {{ $value | humanizeDuration }} to sync"
-          description: "Groups go on, as fast as the second of their three disks."
+          description: "Groups remain available and commit at the speed of the second fastest of their three disks."
           runbook_url: docs/monitoring.md#caucusslowdisk
       - alert: CaucusDiskFillsUp
         expr: predict_linear(caucus_engine_free_bytes{job="caucus"}[1h], 4 * 3600) < 0
@@ -101,7 +101,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The disk of node {{ $labels.instance }} is full within four hours"
+          summary: "The disk of node {{ $labels.instance }} will be full within four hours"
           runbook_url: docs/monitoring.md#caucusdiskfillsup
       - alert: CaucusHistoryLarge
         expr: >-
@@ -120,8 +120,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Writes on node {{ $labels.instance }} wait for its disk"
-          description: "It doesn't keep up with what is written."
+          summary: "Writes on node {{ $labels.instance }} are stalled"
+          description: "The disk cannot keep up with the write rate."
           runbook_url: docs/monitoring.md#caucuswritesheldup
       - alert: CaucusLeadersChange
         expr: increase(caucus_raft_leader_changes_total{job="caucus"}[10m]) > 5 * caucus_raft_replicas{job="caucus"}
@@ -129,7 +129,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Groups on node {{ $labels.instance }} lose their leaders again and again"
+          summary: "Groups on node {{ $labels.instance }} change leaders frequently"
           runbook_url: docs/monitoring.md#caucusleaderschange
       - alert: CaucusReplicasMissing
         expr: max by (job) (caucus_placement_changing_groups{job="caucus"}) > 0
@@ -137,7 +137,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Groups have been getting other replicas for an hour"
+          summary: "Membership changes have been in progress for an hour"
           runbook_url: docs/monitoring.md#caucusreplicasmissing
       - alert: CaucusClocksDiffer
         expr: >-
@@ -148,7 +148,7 @@ groups:
           severity: warning
         annotations:
           summary: "The clocks of two nodes are {{ $value | humanizeDuration }} apart"
-          description: "Ages go by them: of the past, and of messages."
+          description: "Age-based retention of history and of topic messages depends on the clocks."
           runbook_url: docs/monitoring.md#caucusclocksdiffer
       - alert: CaucusFewFileDescriptors
         expr: process_open_fds{job="caucus"} > 0.8 * process_max_fds{job="caucus"}
@@ -157,7 +157,7 @@ groups:
           severity: warning
         annotations:
           summary: "Node {{ $labels.instance }} has few file descriptors left"
-          description: "Without one it takes no connections."
+          description: "A node without free file descriptors cannot accept connections."
           runbook_url: docs/monitoring.md#caucusfewfiledescriptors
       - alert: CaucusBackupIsLate
         expr: time() - max by (job) (caucus_backup_success_time_seconds{job="caucus"} > 0) > on (job) 3 * max by (job) (caucus_backup_interval_seconds{job="caucus"})
@@ -174,5 +174,5 @@ groups:
           severity: warning
         annotations:
           summary: "The certificate of the {{ $labels.port }} port of node {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          description: "After that nobody can connect there."
+          description: "Connections to that port will fail once the certificate has expired."
           runbook_url: docs/monitoring.md#caucuscertificateexpires

@@ -1,4 +1,4 @@
-# Scrapes the three nodes that `deploy/local/run` starts. Put your own in their place.
+# Scrapes the three nodes that `deploy/local/run` starts. Replace the targets with your own nodes.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
@@ -8,7 +8,7 @@ rule_files:
   - alerts.yml
 
 scrape_configs:
-  # The rules and dashboards go by this name.
+  # The rules and dashboards depend on this job name.
   - job_name: caucus
     static_configs:
       - targets:

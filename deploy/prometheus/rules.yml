@@ -34,7 +34,7 @@ groups:
         expr: >-
           (sum by (job) (rate(caucus_http_requests_total{job="caucus",code=~"5.."}[5m]))
           or 0 * job:caucus_http_requests:rate5m) / job:caucus_http_requests:rate5m
-      # A watch is open as long as somebody watches.
+      # Watches are excluded, because they stay open indefinitely.
       - record: job:caucus_http_request_duration_seconds:p99_rate5m
         expr: >-
           histogram_quantile(0.99, sum by (job, le)

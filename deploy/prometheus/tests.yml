@@ -1,4 +1,4 @@
-# `promtool test rules tests.yml`: each alert in a case in which it fires, and in one in which it doesn't.
+# Run with `promtool test rules tests.yml`. Each alert has a case in which it fires and a case in which it does not.
 rule_files:
   - rules.yml
   - alerts.yml
@@ -19,8 +19,8 @@ tests:
               job: caucus
               instance: a:1
             exp_annotations:
-              summary: "Node a:1 does not answer"
-              description: "A node of three may be lost at any time; a second one takes groups with it."
+              summary: "Node a:1 is unreachable"
+              description: "A group of three replicas tolerates one failed node; a second failure loses its quorum."
               runbook_url: docs/monitoring.md#caucusnodedown
   - interval: 15s
     input_series:
@@ -43,7 +43,7 @@ tests:
               job: caucus
               instance: a:1
             exp_annotations:
-              summary: "Node a:1 knows no leader of one of its groups"
+              summary: "Node a:1 has no leader for one of its groups"
               description: "Requests for the keys of that group fail."
               runbook_url: docs/monitoring.md#caucusgroupwithoutleader
   - interval: 15s
@@ -70,7 +70,7 @@ tests:
               instance: a:1
             exp_annotations:
               summary: "Replicas on node a:1 have stopped"
-              description: "They found their data damaged. The others serve."
+              description: "The replicas detected corrupt data. The other replicas continue to serve requests."
               runbook_url: docs/monitoring.md#caucusreplicastopped
   - interval: 15s
     input_series:
@@ -96,7 +96,7 @@ tests:
               severity: critical
               job: caucus
             exp_annotations:
-              summary: "4.762% of all requests fail"
+              summary: "4.762% of all requests are failing"
               description: "Server errors of the HTTP API, etcd's API and ZooKeeper's protocol."
               runbook_url: docs/monitoring.md#caucusrequestsfail
   - interval: 15s
@@ -125,7 +125,7 @@ tests:
               severity: warning
               job: caucus
             exp_annotations:
-              summary: "1 % of all requests take longer than 910ms"
+              summary: "The p99 request latency is 910ms"
               runbook_url: docs/monitoring.md#caucusslowrequests
   - interval: 15s
     input_series:
@@ -157,7 +157,7 @@ tests:
               instance: a:1
             exp_annotations:
               summary: "The disk of node a:1 takes 910ms to sync"
-              description: "Groups go on, as fast as the second of their three disks."
+              description: "Groups remain available and commit at the speed of the second fastest of their three disks."
               runbook_url: docs/monitoring.md#caucusslowdisk
   - interval: 15s
     input_series:
@@ -184,7 +184,7 @@ tests:
               job: caucus
               instance: a:1
             exp_annotations:
-              summary: "The disk of node a:1 is full within four hours"
+              summary: "The disk of node a:1 will be full within four hours"
               runbook_url: docs/monitoring.md#caucusdiskfillsup
   - interval: 15s
     input_series:
@@ -258,8 +258,8 @@ tests:
               job: caucus
               instance: a:1
             exp_annotations:
-              summary: "Writes on node a:1 wait for its disk"
-              description: "It doesn't keep up with what is written."
+              summary: "Writes on node a:1 are stalled"
+              description: "The disk cannot keep up with the write rate."
               runbook_url: docs/monitoring.md#caucuswritesheldup
   - interval: 15s
     input_series:
@@ -284,7 +284,7 @@ tests:
               job: caucus
               instance: a:1
             exp_annotations:
-              summary: "Groups on node a:1 lose their leaders again and again"
+              summary: "Groups on node a:1 change leaders frequently"
               runbook_url: docs/monitoring.md#caucusleaderschange
   - interval: 15s
     input_series:
@@ -308,7 +308,7 @@ tests:
               severity: warning
               job: caucus
             exp_annotations:
-              summary: "Groups have been getting other replicas for an hour"
+              summary: "Membership changes have been in progress for an hour"
               runbook_url: docs/monitoring.md#caucusreplicasmissing
   - interval: 15s
     input_series:
@@ -334,7 +334,7 @@ tests:
               instance: a:1
             exp_annotations:
               summary: "Node a:1 has few file descriptors left"
-              description: "Without one it takes no connections."
+              description: "A node without free file descriptors cannot accept connections."
               runbook_url: docs/monitoring.md#caucusfewfiledescriptors
   - interval: 15s
     input_series:
@@ -361,7 +361,7 @@ tests:
               job: caucus
             exp_annotations:
               summary: "The clocks of two nodes are 1m 0s apart"
-              description: "Ages go by them: of the past, and of messages."
+              description: "Age-based retention of history and of topic messages depends on the clocks."
               runbook_url: docs/monitoring.md#caucusclocksdiffer
   - interval: 15s
     input_series:
@@ -388,7 +388,7 @@ tests:
               port: client
             exp_annotations:
               summary: "The certificate of the client port of node a:1 expires in 10d 0h 0m 0s"
-              description: "After that nobody can connect there."
+              description: "Connections to that port will fail once the certificate has expired."
               runbook_url: docs/monitoring.md#caucuscertificateexpires
   - interval: 15s
     input_series:
@@ -441,7 +441,7 @@ tests:
               severity: critical
               job: caucus
             exp_annotations:
-              summary: "The cluster is unavailable: some requests fail"
+              summary: "The cluster is unavailable: some requests are failing"
               runbook_url: docs/monitoring.md#caucusclusterunavailable
   - interval: 15s
     input_series:
@@ -509,7 +509,7 @@ tests:
               severity: warning
               job: caucus
             exp_annotations:
-              summary: "Scheduled backups fail"
+              summary: "Scheduled backups are failing"
               runbook_url: docs/monitoring.md#caucusbackupfails
   # gRPC fails with HTTP status 200.
   - interval: 15s
@@ -528,10 +528,10 @@ tests:
               severity: critical
               job: caucus
             exp_annotations:
-              summary: "10% of all requests fail"
+              summary: "10% of all requests are failing"
               description: "Server errors of the HTTP API, etcd's API and ZooKeeper's protocol."
               runbook_url: docs/monitoring.md#caucusrequestsfail
-  # ZooKeeper's requests fail by losing their connection.
+  # A failed ZooKeeper request appears as a lost connection.
   - interval: 15s
     input_series:
       - series: 'caucus_zookeeper_requests_total{job="caucus",instance="a:1",operation="setData",result="done"}'
@@ -546,10 +546,10 @@ tests:
               severity: critical
               job: caucus
             exp_annotations:
-              summary: "10% of all requests fail"
+              summary: "10% of all requests are failing"
               description: "Server errors of the HTTP API, etcd's API and ZooKeeper's protocol."
               runbook_url: docs/monitoring.md#caucusrequestsfail
-  # A missing znode, an abandoned wait and a failed probe are no server errors.
+  # A missing znode, an abandoned wait and a failed probe are not server errors.
   - interval: 15s
     input_series:
       - series: 'caucus_zookeeper_requests_total{job="caucus",instance="a:1",operation="exists",result="failed"}'
@@ -579,7 +579,7 @@ tests:
               severity: warning
               job: caucus
             exp_annotations:
-              summary: "1 % of all requests take longer than 910ms"
+              summary: "The p99 request latency is 910ms"
               runbook_url: docs/monitoring.md#caucusslowrequests
   # Slow ZooKeeper requests.
   - interval: 15s
@@ -598,7 +598,7 @@ tests:
               severity: warning
               job: caucus
             exp_annotations:
-              summary: "1 % of all requests take longer than 910ms"
+              summary: "The p99 request latency is 910ms"
               runbook_url: docs/monitoring.md#caucusslowrequests
   # Waiting for a lock is not slow.
   - interval: 15s

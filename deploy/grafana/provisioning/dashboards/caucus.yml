@@ -4,5 +4,5 @@ providers:
     folder: Caucus
     type: file
     options:
-      # Where the directory `dashboards` is.
+      # The location of the `dashboards` directory.
       path: /etc/grafana/dashboards/caucus
