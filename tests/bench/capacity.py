@@ -1,4 +1,4 @@
-"""The search for the largest Kubernetes cluster whose load a system carries within all objectives."""
+"""Searches for the largest Kubernetes cluster whose load a system sustains within all objectives."""
 
 import dataclasses
 import json
@@ -31,7 +31,7 @@ class Search:
     trials: list[Measurement] = dataclasses.field(default_factory=list)
 
     def next_size(self) -> int | None:
-        """The nodes of the next trial, or None when the search is complete."""
+        """Returns the node count of the next trial, or None when the search is complete."""
         if self.failed is None:
             return min(2 * self.passed or self.first, self.limit) if self.passed < self.limit else None
         if not self.passed:
@@ -74,7 +74,7 @@ def trial(binary: pathlib.Path, system: System, nodes: int, duration_s: float, w
 
 
 def outcome(measured: Measurement) -> str:
-    """One line: passed, or the reasons why not."""
+    """Returns one line that says either that the trial passed or why it failed."""
     reasons = [measured["error"]] if "error" in measured else []
     for objective in measured["objectives"]:
         if objective["failures"]:
@@ -97,7 +97,7 @@ def details(measured: Measurement) -> str:
 
 
 def figures(results: Results) -> list[Figure]:
-    """Empty unless the search has run."""
+    """Returns the table rows, or none if the search has not run."""
     ours, theirs = (results.get(f"{system}/kubernetes", {}) for system in ("caucus-grpc", "etcd-grpc"))
     return [Figure("largest cluster that passed", "nodes", ours.get("nodes_passed"), "≥ 1.5", True, theirs.get("nodes_max")),
             Figure("smallest cluster that failed", "nodes", ours.get("nodes_failed"), baseline=theirs.get("nodes_failed")),

@@ -18,12 +18,12 @@ COMMAND_TIMEOUT_S = 1800
 REQUEST_TIMEOUT_S = 60
 COMPACTED_RECORDS = "caucus_shard_compacted_records_total"
 COMPACTION_START_TIMEOUT_S = 30
-# Each replica looks for new compactions at this interval.
+# Each replica checks for new compactions at this interval.
 COMPACTION_SPREAD_S = 5
 
 
 class Cluster(System):
-    """Three nodes that move no data by themselves. By default they divide the machine's memory."""
+    """Three nodes with automatic rebalancing disabled. By default they divide the machine's memory among them."""
 
     def __init__(self, name: str, directory: pathlib.Path, binary: pathlib.Path, settings: Sequence[str] = ()) -> None:
         super().__init__(name, directory)
@@ -81,11 +81,11 @@ class Cluster(System):
         return node
 
     def rss_bytes_max(self) -> int:
-        """The peak of the largest node, including killed processes."""
+        """Returns the highest peak RSS of any node, including killed processes."""
         return max(self.killed_rss_bytes_max, *map(peak_rss_bytes, self.pids()))
 
     def command(self, *arguments: object) -> None:
-        """Runs a command of the command line against this cluster."""
+        """Runs a CLI command against this cluster."""
         command = [str(self.binary), *map(str, arguments), "--timeout", str(REQUEST_TIMEOUT_S),
                    "--endpoints", ",".join(f"http://{endpoint}" for endpoint in self.endpoints)]
         done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True,
@@ -132,7 +132,7 @@ class Cluster(System):
 
 
 def setting(text: str) -> str:
-    """The type of the option `--set`."""
+    """The argparse type of the option `--set`."""
     if "=" not in text:
         raise ValueError(text)
     return text

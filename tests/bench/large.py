@@ -27,7 +27,7 @@ PHASES = [*SHARED_PHASES, "overload", "age", "move", "backup", "rebuild", "resto
 WRITES_PER_S = 500
 LISTERS = 8
 OVERLOAD_TURNS = 5
-# The next three are for `PODS`, and scale with `--pods`.
+# The next three values apply at `PODS` pods, and scale with `--pods`.
 DELETED_KEYS = 200_000
 OVERWRITTEN_BYTES = 500_000_000
 LOAD_S = 10
@@ -115,7 +115,7 @@ class Large:
                 "rss_mib_max": max(map(machine.peak_rss_bytes, store.system.pids())) / MEBIBYTE}
 
     def measure_overload(self) -> Measurement:
-        """The two states alternate, and the medians count: a flush or a compaction dominates the p99 of its turn."""
+        """The two states alternate and the medians are reported, because a flush or compaction dominates the p99 of a run."""
         def writes() -> Measurement:
             with self.store.background("update", rate=WRITES_PER_S, clients=3) as measured:
                 time.sleep(self.load_s / 5)
@@ -203,7 +203,7 @@ class Large:
             return measured
 
     def measure_reclaim(self) -> Measurement:
-        """Incompressible overwrites of 100 keys, then a compaction beside small writes."""
+        """Overwrites 100 keys with incompressible values, then compacts during small concurrent writes."""
         with self.new_cluster("reclaim") as cluster:
             small = Store(self.binary, cluster, 100, value_bytes=256)
             small.fill()
@@ -221,7 +221,7 @@ class Large:
                 "slowest_write_ms": latency_ms(writes, "max"), "failed_writes": writes["errors"]}
 
     def overwrite(self, cluster: Cluster) -> int:
-        """Overwrites for a second, and returns the bytes."""
+        """Overwrites keys for a second, and returns the number of bytes written."""
         command = [str(self.binary), "bench", "put", "--target", "etcd-grpc", "--endpoints", ",".join(cluster.endpoints),
                    "--keys", "100", "--directories", "1", "--value-size", str(pods.POD_BYTES), "--clients", "32",
                    "--skip-preload", "--warmup", "0", "--duration", "1", "--output", "json"]

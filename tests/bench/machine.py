@@ -1,4 +1,4 @@
-"""What the machine is, and what processes use of it."""
+"""Describes the machine and measures the resource usage of processes."""
 
 import argparse
 import contextlib
@@ -19,17 +19,17 @@ IDLE_PERIOD_S = 2
 
 
 def note(text: str) -> None:
-    """Says how far a run is."""
+    """Prints a progress message."""
     print(f"[{time.strftime('%H:%M:%S')}] {text}", file=sys.stderr, flush=True)
 
 
 def cores() -> int:
-    """Those that this program may use."""
+    """Returns the number of cores available to this process."""
     return len(os.sched_getaffinity(0))
 
 
 def describe(options: argparse.Namespace, directory: pathlib.Path, versions: dict[str, str]) -> dict[str, Any]:
-    """How the run was made."""
+    """Returns the parameters and the environment of the run."""
     return {
         **hardware(directory, versions),
         "clients": options.clients, "keys": options.keys, "value_bytes": options.value_size,
@@ -52,7 +52,7 @@ def hardware(directory: pathlib.Path, versions: dict[str, str]) -> dict[str, Any
 
 
 def sync_times_ms(path: pathlib.Path, count: int = 200) -> list[float]:
-    """Sorted times of small synced writes: nothing explains a write rate better."""
+    """Returns the sorted latencies of small synced writes, the main limit on write throughput."""
     times = []
     with open(path, "wb", buffering=0) as file:
         for _ in range(count):
@@ -64,18 +64,18 @@ def sync_times_ms(path: pathlib.Path, count: int = 200) -> list[float]:
 
 
 def idle(system: System, seconds: float) -> dict[str, Any]:
-    """CPU of all processes over a while, and memory of a node."""
+    """Measures the CPU usage of all processes over a period, and the memory per node."""
     pids = system.pids()
     before, start = sum(map(cpu_seconds, pids)), time.monotonic()
     time.sleep(seconds)
     used, elapsed = sum(map(cpu_seconds, pids)) - before, time.monotonic() - start
     memory = resident(system)
-    note(f"{system.name}/idle: {100 * used / elapsed:.1f} % of a core, {memory >> 20} MiB a node")
+    note(f"{system.name}/idle: {100 * used / elapsed:.1f} % of a core, {memory >> 20} MiB per node")
     return {"cpu_percent": 100 * used / elapsed, "rss_bytes_a_node": memory, "seconds": seconds}
 
 
 def settle(system: System, limit_s: float = 30) -> float:
-    """Waits until background work has ended, at most `limit_s`. Returns the monotonic time at which it was last seen."""
+    """Waits at most `limit_s` for background work to end. Returns the monotonic time at which the system was last busy."""
     begin = busy = time.monotonic()
     used = total_cpu_seconds(system)
     while time.monotonic() < busy + IDLE_PERIOD_S:
@@ -110,7 +110,7 @@ def process_figure(pid: int, file: str, name: str) -> int:
 
 
 def disk_bytes(system: System) -> int:
-    """Allocated bytes of a node, on average."""
+    """Returns the average allocated disk space per node."""
     total = 0
     for folder, _, files in os.walk(system.directory):
         for file in files:
@@ -125,7 +125,7 @@ def cpu_seconds(pid: int) -> float:
 
 
 def resident(system: System) -> int:
-    """Bytes of memory of a node, on average. What starts the nodes is beside them, and small."""
+    """Returns the average RSS per node. The launcher process is the smallest, and is excluded."""
     sizes = sorted(map(rss_bytes, system.pids()), reverse=True)
     return sum(sizes[:NODES]) // NODES
 

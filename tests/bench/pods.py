@@ -36,7 +36,7 @@ class Store:
     value_bytes: int = POD_BYTES
 
     def megabytes(self) -> float:
-        """Of the current values, uncompressed and without replicas."""
+        """The size of the current values, uncompressed and without replication."""
         return self.count * self.value_bytes / 1e6
 
     def arguments(self, operation: str, options: dict[str, object]) -> list[str]:

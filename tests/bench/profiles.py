@@ -1,4 +1,4 @@
-"""Where the CPU of Caucus' nodes goes, by `perf`: the part that the function of each sample belongs to."""
+"""Profiles the CPU usage of Caucus nodes with `perf`, and attributes each sample to a component."""
 
 import collections
 import contextlib
@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from programs import need
 from systems import STOP_TIMEOUT_S, Failed, System, die_with_parent
 
-# The first that is found in `THREAD [k or .] FUNCTION` counts.
+# The first pattern that matches `THREAD [k or .] FUNCTION` applies.
 PARTS = {
     "kernel: files and syncs": r"^(engine-sync|rocksdb\S*) +\[k\]",
     "kernel: TCP, switches of threads": r"\[k\]",
@@ -28,8 +28,8 @@ PARTS = {
 
 @contextlib.contextmanager
 def recording(system: System, file: pathlib.Path) -> Iterator[None]:
-    """Samples the processes of a system meanwhile."""
-    need("perf", "profiles are made with it; Debian has it in linux-perf")
+    """Samples the processes of a system for the duration of a block."""
+    need("perf", "required for profiles; the Debian package is linux-perf")
     command = ["perf", "record", "--quiet", "--no-buildid", "--freq", "999", "--output", str(file),
                "--pid", ",".join(map(str, system.pids()))]
     with subprocess.Popen(command, preexec_fn=die_with_parent) as perf:  # noqa: PLW1509 - no threads run
@@ -41,12 +41,12 @@ def recording(system: System, file: pathlib.Path) -> Iterator[None]:
 
 
 def shares(file: pathlib.Path) -> dict[str, float]:
-    """Of all samples, from 0 to 1, by part."""
+    """Returns each component's fraction of all samples."""
     command = ["perf", "report", "--input", str(file), "--quiet", "--stdio", "--fields", "sample,comm,symbol"]
     lines = subprocess.run(command, capture_output=True, text=True, check=False).stdout
     samples = collections.Counter[str]()
     for count, place in re.findall(r"^ *(\d+) +(.*)", lines, re.MULTILINE):
         samples[next(part for part, pattern in PARTS.items() if re.search(pattern, place))] += int(count)
     if not samples:
-        raise Failed("perf has no samples: run it as root, or with kernel.perf_event_paranoid at 1")
+        raise Failed("perf recorded no samples: run it as root, or with kernel.perf_event_paranoid at 1")
     return {part: samples[part] / samples.total() for part in PARTS}

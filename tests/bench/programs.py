@@ -1,6 +1,6 @@
-"""The servers that Caucus is compared with, from where their makers publish them.
+"""Obtains the servers that Caucus is compared with from their official distributions.
 
-They are kept outside the checkout, and made again only when their versions change.
+The servers are cached outside the checkout, and rebuilt only when their versions change.
 """
 
 import os
@@ -19,14 +19,14 @@ COPY = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies
 
 
 class Missing(Failed):
-    """This machine has no way to the program."""
+    """The program is unavailable on this machine."""
 
 
 def etcd() -> pathlib.Path:
     """The newest etcd, built from its Go module."""
     program = CACHE / f"etcd-{version('etcd')}"
     if not program.exists():
-        need("go", "etcd is built with it; see tests/bench/etcd/go.mod")
+        need("go", "required to build etcd; see tests/bench/etcd/go.mod")
         CACHE.mkdir(parents=True, exist_ok=True)
         environment = {**os.environ, "GOFLAGS": "-mod=readonly -buildvcs=false", "GOTOOLCHAIN": "local", "CGO_ENABLED": "0"}
         made = CACHE / f"etcd-{os.getpid()}"
@@ -36,20 +36,20 @@ def etcd() -> pathlib.Path:
 
 
 def debian_etcd() -> pathlib.Path:
-    """The etcd of the distribution, installed as the tests do."""
+    """The distribution's etcd, installed in the same way as for the tests."""
     run(["bash", "-c", ". deploy/local/.setup && caucus_install_etcd"], ROOT, dict(os.environ))
     found = shutil.which("etcd")
     if not found:
-        raise Missing("there is no package of etcd")
+        raise Missing("no etcd package is available")
     return pathlib.Path(found)
 
 
 def zookeeper() -> pathlib.Path:
-    """The folder with the newest ZooKeeper and all that it loads."""
+    """The directory with the newest ZooKeeper and its dependencies."""
     folder = CACHE / f"zookeeper-{version('zookeeper')}"
     if not folder.exists():
-        need("java", "ZooKeeper runs on it")
-        need("mvn", "ZooKeeper is fetched with it; see tests/bench/zookeeper/pom.xml")
+        need("java", "required to run ZooKeeper")
+        need("mvn", "required to fetch ZooKeeper; see tests/bench/zookeeper/pom.xml")
         made = CACHE / f"zookeeper-{os.getpid()}"
         run(["mvn", "-q", "-B", COPY, f"-DoutputDirectory={made}"], HERE / "zookeeper", dict(os.environ))
         made.rename(folder)
@@ -57,7 +57,7 @@ def zookeeper() -> pathlib.Path:
 
 
 def caucus() -> pathlib.Path:
-    """The binary as it is shipped. That takes long, so it tells how far it is."""
+    """Builds the release binary. The build is slow, so its progress is shown."""
     script = ROOT / "deploy/local/.shipped"
     built = subprocess.run([script], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True, check=False)
     if built.returncode:
@@ -66,7 +66,7 @@ def caucus() -> pathlib.Path:
 
 
 def version(name: str) -> str:
-    """Of a system, as the files here name it or its package does."""
+    """Returns a system's version, from the files in this directory or from its package."""
     if name == "etcd":
         text, pattern = (HERE / "etcd/go.mod").read_text(), rf"{re.escape(ETCD)} v(\S+)"
     elif name == "zookeeper":
@@ -85,11 +85,11 @@ def asked(command: list[str]) -> str:
 
 def need(program: str, why: str) -> None:
     if not shutil.which(program):
-        raise Missing(f"there is no `{program}`: {why}")
+        raise Missing(f"`{program}` not found: {why}")
 
 
 def run(command: list[str], folder: pathlib.Path, environment: dict[str, str]) -> None:
-    """Runs a step, and shows what it said only if it failed."""
+    """Runs a command, and shows its output only if it fails."""
     done = subprocess.run(command, cwd=folder, env=environment, stdin=subprocess.DEVNULL,
                           stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
     if done.returncode:

@@ -62,7 +62,7 @@ def conditions(run: dict[str, Any], settings: Sequence[str] = ()) -> str:
 
 
 def write_table(path: pathlib.Path, name: str, introduction: str, table: list[list[str]]) -> None:
-    """Replaces the generated part of a page that has this name."""
+    """Replaces the generated section with this name in a page."""
     begin, end = f"<!-- {name}: begin (written by --write) -->", f"<!-- {name}: end -->"
     write_section(path, f"{begin}\n\n{introduction}\n\n{markdown(table)}\n\n{end}", begin, end)
 
@@ -74,7 +74,7 @@ def disturbance(report: Measurement) -> float:
 
 
 def measured_table(results: Results) -> list[list[str]]:
-    """One line a measurement."""
+    """Returns a table with one row per measurement."""
     lines = [["system / workload", "clients", "ops/s", "p50 ms", "p99 ms", "errors",
               "server CPU µs/op", "peak RSS MiB", "other CPU"]]
     for name, report in results.items():
@@ -91,7 +91,7 @@ def measured_table(results: Results) -> list[list[str]]:
 
 
 def target_table(rows: list[Row]) -> list[list[str]]:
-    """One line a target."""
+    """Returns a table with one row per target."""
     lines = [["target", "measured", "bound", ""]]
     return lines + [[row.what, row.value_text(), row.bound_text(), row.verdict()] for row in rows]
 
@@ -102,7 +102,7 @@ def summary_table(rows: list[Row]) -> list[list[str]]:
 
 
 def profile_table(results: Results) -> list[list[str]]:
-    """One line a part, one column a workload; nothing without profiles."""
+    """Returns a table with one row per component and one column per workload, or an empty one without profiles."""
     columns = {name: result["shares"] for name, result in results.items() if "shares" in result}
     parts = dict.fromkeys(part for shares in columns.values() for part in shares)
     lines = [[part, *(f"{100 * shares[part]:.0f}" for shares in columns.values())] for part in parts]
@@ -110,7 +110,7 @@ def profile_table(results: Results) -> list[list[str]]:
 
 
 def plain(lines: list[list[str]]) -> str:
-    """Columns for a terminal: the first to the left, the others to the right."""
+    """Formats a table for a terminal, with the first column left-aligned and the others right-aligned."""
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     padded = [[cell.ljust(width) if i == 0 else cell.rjust(width)
                for i, (cell, width) in enumerate(zip(line, widths, strict=True))] for line in lines]
@@ -118,7 +118,7 @@ def plain(lines: list[list[str]]) -> str:
 
 
 def markdown(lines: list[list[str]]) -> str:
-    """The same as a Markdown table."""
+    """Formats a table as Markdown."""
     rule = ["---"] + ["---:"] * (len(lines[0]) - 1)
     return "\n".join("| " + " | ".join(line) + " |" for line in [lines[0], rule, *lines[1:]])
 

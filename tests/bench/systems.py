@@ -1,7 +1,7 @@
-"""The systems under load: each starts as three nodes on loopback and ends with everything it started.
+"""The systems under test. Each starts as three nodes on loopback, and stopping it ends all its processes.
 
-Every node writes to the same disk, with the durability its defaults give: all three systems sync the
-log before they answer. Invariant: a process that was started here is dead when its `stop` returns.
+Every node writes to the same disk with its default durability: all three systems sync the log before they respond. Invariant: a
+process that was started here has exited when `stop` returns.
 """
 
 import contextlib
@@ -30,7 +30,7 @@ PRCTL = ctypes.CDLL(None).prctl
 
 
 class Failed(Exception):
-    """The comparison can't go on."""
+    """The comparison cannot continue."""
 
 
 def free_ports(count: int) -> list[int]:
@@ -40,7 +40,7 @@ def free_ports(count: int) -> list[int]:
 
 
 def free_port_row(width: int) -> int:
-    """A port with `width` free ones from it on: `caucus dev` counts up from its first."""
+    """Returns the first of `width` consecutive free ports, as `caucus dev` requires."""
     for _ in range(200):
         first = random.choice(PORTS)
         try:
@@ -50,16 +50,16 @@ def free_port_row(width: int) -> int:
             return first
         except OSError:
             continue
-    raise Failed(f"no {width} free ports in a row")
+    raise Failed(f"no {width} consecutive free ports")
 
 
 def die_with_parent() -> None:
-    """In the child, before it becomes the server: even a killed comparison leaves nothing behind."""
+    """Runs in the child before exec, so that no server outlives a killed comparison."""
     PRCTL(PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 def parents() -> dict[int, int]:
-    """Process to parent, of all processes."""
+    """Maps the ID of every process to that of its parent."""
     found = {}
     for entry in pathlib.Path("/proc").iterdir():
         if entry.name.isdigit():
@@ -78,7 +78,7 @@ def tree(roots: Iterable[int]) -> list[int]:
 
 
 class System:
-    """Processes, and where their clients go."""
+    """A set of server processes and their client endpoints."""
 
     def __init__(self, name: str, directory: pathlib.Path) -> None:
         self.name = name
@@ -91,7 +91,7 @@ class System:
         raise NotImplementedError
 
     def spawn(self, node: str, command: list[str], environment: dict[str, str] | None = None) -> pathlib.Path:
-        """Starts one process in a group of its own, its output in a file; `environment` is set beside ours."""
+        """Starts a process in its own process group, with its output in a file. `environment` extends the current one."""
         self.directory.mkdir(parents=True, exist_ok=True)
         log = self.directory / f"{node}.log"
         with open(log, "wb") as output:
@@ -103,12 +103,12 @@ class System:
         return log
 
     def wait_until(self, ready: Callable[[], object], log: pathlib.Path, timeout_s: float = START_TIMEOUT_S) -> None:
-        """Waits for a condition while the processes live."""
+        """Waits for a condition, and fails if a process exits first."""
         deadline = time.monotonic() + timeout_s
         while not ready():
             dead = [process for process in self.processes if process.poll() is not None]
             if dead or time.monotonic() > deadline:
-                raise Failed(f"{self.name} doesn't start:\n{tail(log)}")
+                raise Failed(f"{self.name} failed to start:\n{tail(log)}")
             time.sleep(0.1)
 
     def pids(self) -> list[int]:
@@ -116,7 +116,7 @@ class System:
         return tree(process.pid for process in self.processes)
 
     def stop(self) -> None:
-        """Asks, then kills: the groups, and what left them."""
+        """Stops the process groups and any descendants that left them: first gracefully, then with SIGKILL."""
         members = self.pids()
         for sign in (signal.SIGTERM, signal.SIGKILL):
             for process in self.processes:
@@ -143,9 +143,9 @@ class System:
 
 
 class Etcd(System):
-    """etcd with its defaults, or tuned as its documentation says; gRPC and the JSON gateway share the client port."""
+    """etcd with default settings, or tuned as its documentation recommends. gRPC and the JSON gateway share a port."""
 
-    # Fewer snapshots of the state, and of Go's collections, for more memory.
+    # Trades memory for fewer snapshots and fewer garbage collections.
     TUNING = ("--snapshot-count", "100000")
     COLLECT_PERCENT = "400"
     # Large values exceed the default quota of 2 GiB. The comparison is of speed, so the quota must not end a run.
@@ -173,13 +173,13 @@ class Etcd(System):
                 *(self.TUNING if self.tuned else ())], environment)
         self.endpoints = [f"{HOST}:{port}" for port in clients]
         for endpoint in self.endpoints:
-            self.wait_until(lambda: '"true"' in fetch(f"http://{endpoint}/health"), log)  # noqa: B023 - called in this turn only
+            self.wait_until(lambda: '"true"' in fetch(f"http://{endpoint}/health"), log)  # noqa: B023 - called immediately
 
 
 class Zookeeper(System):
-    """ZooKeeper with its defaults, or tuned as its guide says, but without a limit on the connections of one client host."""
+    """ZooKeeper with default settings, or tuned as its guide recommends. The per-host connection limit is disabled."""
 
-    # Fewer snapshots, larger files of the log, and a heap that needn't grow.
+    # Fewer snapshots, larger log files, and a fixed heap size.
     TUNING = ("-Xms1g", "-Xmx1g", "-Dzookeeper.snapCount=1000000", "-Dzookeeper.preAllocSize=131072")
 
     def __init__(self, name: str, directory: pathlib.Path, program: pathlib.Path, tuned: bool = False) -> None:
@@ -205,11 +205,11 @@ class Zookeeper(System):
                 "org.apache.zookeeper.server.quorum.QuorumPeerMain", str(configuration)])
         self.endpoints = [f"{HOST}:{port}" for port in clients]
         for port in clients:
-            self.wait_until(lambda: "Mode: " in four_letters(port, b"srvr"), log)  # noqa: B023 - called in this turn only
+            self.wait_until(lambda: "Mode: " in four_letters(port, b"srvr"), log)  # noqa: B023 - called immediately
 
 
 class Caucus(System):
-    """`caucus dev`, with its own number of data groups or another one, and so many threads a node; tuned, with huge pages."""
+    """`caucus dev`, optionally with a given number of data groups and threads per node. Tuning enables huge pages."""
 
     PORT_STEP = 10
 
@@ -235,13 +235,13 @@ class Caucus(System):
         self.wait_until(lambda: re.search(r"^ready ", log.read_text("utf-8", "replace"), re.MULTILINE), log)
 
     def zookeeper(self) -> list[str]:
-        """Where its nodes speak ZooKeeper's protocol."""
+        """Returns the nodes' ZooKeeper endpoints."""
         ports = [int(endpoint.rsplit(":", 1)[1]) + 2 for endpoint in self.endpoints]
         return [f"{HOST}:{port}" for port in ports]
 
 
 def fetch(url: str) -> str:
-    """Body of an answer, empty if there is none."""
+    """Returns the response body, or an empty string on failure."""
     try:
         with urllib.request.urlopen(url, timeout=2) as answer:
             body: bytes = answer.read()
@@ -251,7 +251,7 @@ def fetch(url: str) -> str:
 
 
 def four_letters(port: int, word: bytes) -> str:
-    """Answer to one of ZooKeeper's words, empty if there is none."""
+    """Returns the response to a ZooKeeper four-letter command, or an empty string on failure."""
     try:
         with socket.create_connection((HOST, port), 2) as connection:
             connection.sendall(word)

@@ -1,8 +1,8 @@
-"""What the comparison must show. Pure: results in, rows out.
+"""The performance targets of the comparison, as pure functions from results to table rows.
 
-`results` maps `SYSTEM/WORKLOAD` to the JSON report of `caucus bench`, `caucus-64/idle` to what idle
-nodes use, and `SYSTEM/memory` to the memory of a node. A row whose results are missing is not measured,
-and neither reached nor missed.
+`results` maps `SYSTEM/WORKLOAD` to the JSON report of `caucus bench`, `caucus-64/idle` to the resource usage of idle nodes, and
+`SYSTEM/memory` to the memory of a node. A row whose results are missing counts as not measured: it is neither reached nor
+missed.
 """
 
 import dataclasses
@@ -11,12 +11,12 @@ from typing import Any
 
 Measurement = dict[str, Any]
 Results = dict[str, Measurement]
-# One number of a measurement by the measurement's name, None if it isn't there.
+# Looks up one figure by the name of its measurement. Returns None if it is missing.
 Figure = Callable[[str], float | None]
 
 FEW_GROUPS = 4
 MANY_GROUPS = 64
-# A node's memory is told with these.
+# The number of groups with which a node's memory is measured.
 MEMORY_GROUPS = 6
 GRPC_WORKLOADS = ["put", "get", "txn", "txn2", "list", "lock"]
 LARGE_WORKLOADS = ["put", "get", "txn"]
@@ -24,7 +24,7 @@ LARGE_VALUE_BYTES = 10_000
 MEBIBYTE = 1 << 20
 NODES = 3
 
-# What is more than a request each, over gRPC: its name, the workload, the clients, options.
+# The gRPC scenarios that go beyond single requests. Each name maps to the workload, the client count and the options.
 SCENARIOS: dict[str, tuple[str, int, list[str]]] = {
     "watchers": ("watchers", 10_000, ["--keys", "10000", "--writers", "64"]),
     "watchers-of-one-key": ("watchers", 10_000, ["--keys", "1", "--writers", "1"]),
@@ -44,7 +44,7 @@ class Row:
     form: str
 
     def reached(self) -> bool | None:
-        """None if it wasn't measured."""
+        """Whether the target was reached, or None if it was not measured."""
         if self.value is None:
             return None
         return self.value >= self.bound if self.at_least else self.value <= self.bound
@@ -59,7 +59,7 @@ class Row:
         return {None: "not measured", True: "reached", False: "NOT REACHED"}[self.reached()]
 
 
-# The workload, the least ratio of the rates, its name.
+# The workload, the minimum throughput ratio, and the display name.
 RATES = [
     ("put", 2.2, "puts"),
     ("get", 3, "linearizable gets"),
@@ -70,7 +70,7 @@ RATES = [
 
 
 def protocol_rows(rate: Figure, p99: Figure) -> list[Row]:
-    """The same program and messages for both over gRPC, and our own protocol beside it."""
+    """Compares both systems over gRPC with the same client and messages, and adds the Caucus HTTP API."""
     table = []
     for ours, words, workloads in (("caucus-grpc", "gRPC", ("put", "get", "txn", "txn2", "list", "lock")),
                                    ("caucus", "HTTP", ("put", "get", "lock"))):
@@ -123,7 +123,7 @@ def scenario_rows(field: Callable[..., float | None]) -> list[Row]:
 
 
 def ratio(numerator: float | None, denominator: float | None) -> float | None:
-    """None unless both are there."""
+    """Returns the ratio, or None if either value is missing."""
     return numerator / denominator if numerator is not None and denominator else None
 
 
@@ -163,12 +163,12 @@ def rows(results: Results) -> list[Row]:
 
 
 def group_rows(field: Callable[..., float | None]) -> list[Row]:
-    """What a group more costs."""
+    """The cost of an additional group."""
     few, many = f"caucus-{FEW_GROUPS}", f"caucus-{MANY_GROUPS}"
     busy = ratio(*(field(f"{name}/put-16-a-group", "servers", "cpu_us_per_operation") for name in (many, few)))
 
     def a_replica(name: str) -> float | None:
-        """Of one more that idles, on one node."""
+        """The cost of one additional idle replica on one node."""
         with_few, with_many = (field(f"{system}/idle", name) for system in (few, many))
         return None if with_few is None or with_many is None else (with_many - with_few) / (MANY_GROUPS - FEW_GROUPS)
 

@@ -11,7 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// What operators type.
+// commands are the checks of etcdctl.
 var commands = []check{
 	{"etcdctl get put del", ctlKeys},
 	{"etcdctl txn compaction", ctlTransactions},
@@ -30,7 +30,7 @@ func (t *T) command(args ...string) *exec.Cmd {
 	return exec.CommandContext(t.ctx, t.etcdctl, append(all, args...)...)
 }
 
-// typed expects that a command succeeds, and returns what it wrote.
+// typed runs a command with this input, expects success, and returns its output.
 func (t *T) typed(input string, args ...string) string {
 	command := t.command(args...)
 	command.Stdin = strings.NewReader(input)
@@ -47,7 +47,7 @@ func (t *T) ctl(args ...string) string {
 	return t.typed("", args...)
 }
 
-// refusedCtl expects that a command fails, for this reason.
+// refusedCtl expects a command to fail with this message.
 func (t *T) refusedCtl(want string, args ...string) {
 	said, err := t.command(args...).CombinedOutput()
 	if err == nil || !strings.Contains(string(said), want) {
@@ -55,10 +55,10 @@ func (t *T) refusedCtl(want string, args ...string) {
 	}
 }
 
-// running starts a command that doesn't end by itself; the second result ends it.
+// running starts a long-running command. The second result stops it.
 func (t *T) running(args ...string) (*bufio.Reader, func()) {
 	command := t.command(args...)
-	// Interactive ones end with their input.
+	// Interactive commands exit when their input closes.
 	_, err := command.StdinPipe()
 	t.ok(err)
 	written, err := command.StdoutPipe()
@@ -70,7 +70,7 @@ func (t *T) running(args ...string) (*bufio.Reader, func()) {
 	}
 }
 
-// writes waits for these lines.
+// writes waits for these lines of output.
 func (t *T) writes(written *bufio.Reader, want string) {
 	got := make([]byte, len(want))
 	count, _ := io.ReadFull(written, got)
@@ -78,12 +78,12 @@ func (t *T) writes(written *bufio.Reader, want string) {
 }
 
 func ctlKeys(t *T) {
-	// One node has what was written through it; others may be behind with --consistency s.
+	// Use one node, which has its own writes. With --consistency s, other nodes may lag.
 	t.endpoints = t.endpoints[:1]
 	for n, name := range []string{"a", "b", "c"} {
 		equal(t, "put", t.ctl("put", t.dir+name, fmt.Sprint(3-n)), "OK\n")
 	}
-	equal(t, "put from the input", t.typed("4", "put", t.dir+"d"), "OK\n")
+	equal(t, "put from stdin", t.typed("4", "put", t.dir+"d"), "OK\n")
 	equal(t, "put --prev-kv", t.ctl("put", "--prev-kv", t.dir+"d", "5"), "OK\n"+t.dir+"d\n4\n")
 	lease := strings.Fields(t.ctl("lease", "grant", "600"))[1]
 	equal(t, "put --lease", t.ctl("put", "--lease", lease, t.dir+"d", "6"), "OK\n")
@@ -110,7 +110,7 @@ func ctlKeys(t *T) {
 		args := append([]string{"get", "--prefix", "--print-value-only", t.dir}, strings.Fields(flags)...)
 		equal(t, flags, strings.Join(strings.Fields(t.ctl(args...)), " "), want)
 	}
-	equal(t, "get from to", t.ctl("get", "--print-value-only", t.dir+"a", t.dir+"c"), "3\n2\n")
+	equal(t, "get of a range", t.ctl("get", "--print-value-only", t.dir+"a", t.dir+"c"), "3\n2\n")
 	equal(t, "get --from-key", t.ctl("get", "--from-key", "--limit", "1", t.dir+"c"), t.dir+"c\n1\n")
 	equal(t, "get --keys-only", t.ctl("get", "--keys-only", t.dir+"a"), t.dir+"a\n\n")
 	counted := t.ctl("get", "--prefix", "--count-only", "-w", "fields", t.dir)
@@ -206,9 +206,9 @@ func ctlMirror(t *T) {
 	watch := t.begun("to/", clientv3.WithPrefix())
 	_, end := t.running("make-mirror", "--prefix", t.dir+"from/", "--dest-prefix", t.dir+"to/", t.endpoints[0])
 	defer end()
-	equal(t, "what was there", t.events(watch, 1), "to/a=1")
+	equal(t, "existing key", t.events(watch, 1), "to/a=1")
 	t.put("from/b", "2")
-	equal(t, "what came", t.events(watch, 1), "to/b=2")
+	equal(t, "new key", t.events(watch, 1), "to/b=2")
 }
 
 func ctlUser(t *T) {

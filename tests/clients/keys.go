@@ -10,13 +10,13 @@ import (
 
 var keys = []check{
 	{"puts", puts},
-	{"refused puts", refusedPuts},
-	{"orders of a range", orders},
-	{"parts of a range", parts},
-	{"a range as a stream", streamed},
+	{"rejected puts", refusedPuts},
+	{"range sort orders", orders},
+	{"range options", parts},
+	{"streamed range", streamed},
 	{"deletes", deletes},
 	{"transactions", transactions},
-	{"refused transactions", refusedTransactions},
+	{"rejected transactions", refusedTransactions},
 	{"compaction", compaction},
 }
 
@@ -25,8 +25,8 @@ func puts(t *T) {
 	lease := t.grant(600)
 	done, err := t.Put(t.ctx, t.dir+"a", "2", clientv3.WithPrevKV(), clientv3.WithLease(lease))
 	t.ok(err)
-	equal(t, "the value before", string(done.PrevKv.Value), "1")
-	equal(t, "its revision", done.PrevKv.ModRevision, first)
+	equal(t, "previous value", string(done.PrevKv.Value), "1")
+	equal(t, "previous revision", done.PrevKv.ModRevision, first)
 	last := t.put("a", "", clientv3.WithIgnoreValue(), clientv3.WithIgnoreLease())
 	kv := t.get("a").Kvs[0]
 	equal(t, "value", string(kv.Value), "2")
@@ -45,7 +45,7 @@ func refusedPuts(t *T) {
 		t.refused(what, err, want)
 	}
 	refused("no key", rpctypes.ErrEmptyKey, "", "x")
-	refused("a lease that isn't there", rpctypes.ErrLeaseNotFound, t.dir+"a", "x", clientv3.WithLease(77))
+	refused("unknown lease", rpctypes.ErrLeaseNotFound, t.dir+"a", "x", clientv3.WithLease(77))
 	refused("no value to keep", rpctypes.ErrKeyNotFound, t.dir+"a", "", clientv3.WithIgnoreValue())
 	refused("no lease to keep", rpctypes.ErrKeyNotFound, t.dir+"a", "x", clientv3.WithIgnoreLease())
 	refused("a large value", rpctypes.ErrRequestTooLarge, t.dir+"a", strings.Repeat("x", 1_700_000))
@@ -74,13 +74,13 @@ func orders(t *T) {
 		"c": {clientv3.WithLastKey(), clientv3.WithFirstCreate(), clientv3.WithLastRev()},
 	} {
 		for n, options := range options {
-			equal(t, fmt.Sprint("one of all, ", want, n), t.names(t.get("", options...)), want)
+			equal(t, fmt.Sprint("limit of one, ", want, n), t.names(t.get("", options...)), want)
 		}
 	}
 }
 
 func parts(t *T) {
-	// One node has what was written through it; others may be behind if any node may answer.
+	// Use one node, which has its own writes. For serializable reads, other nodes may lag.
 	t.SetEndpoints(t.endpoints[0])
 	revisions := map[string]int64{}
 	for _, name := range []string{"a", "b", "c", "d"} {
@@ -103,16 +103,16 @@ func parts(t *T) {
 	}
 	page := t.get("b", clientv3.WithRange(t.dir+"d"), clientv3.WithLimit(1))
 	equal(t, "the first of b to d", t.names(page), "b")
-	equal(t, "whether there are more", page.More, true)
-	equal(t, "how many there are", page.Count, 2)
-	equal(t, "from a key on", t.names(t.get("d", clientv3.WithFromKey(), clientv3.WithLimit(1))), "d")
+	equal(t, "more flag", page.More, true)
+	equal(t, "count", page.Count, 2)
+	equal(t, "open-ended range", t.names(t.get("d", clientv3.WithFromKey(), clientv3.WithLimit(1))), "d")
 	bare := t.get("", prefix, clientv3.WithKeysOnly())
-	equal(t, "values without values", len(bare.Kvs[0].Value), 0)
-	equal(t, "keys without values", t.names(bare), "a b c d")
+	equal(t, "value size with keys only", len(bare.Kvs[0].Value), 0)
+	equal(t, "keys with keys only", t.names(bare), "a b c d")
 	counted := t.get("", prefix, clientv3.WithCountOnly())
 	equal(t, "counted", [2]int64{counted.Count, int64(len(counted.Kvs))}, [2]int64{4, 0})
 	_, err := t.Get(t.ctx, t.dir, clientv3.WithRev(changed+1000))
-	t.refused("the future", err, rpctypes.ErrFutureRev)
+	t.refused("future revision", err, rpctypes.ErrFutureRev)
 }
 
 func streamed(t *T) {
@@ -159,18 +159,18 @@ func deletes(t *T) {
 		return done
 	}
 	one := deleted("a", clientv3.WithPrevKV())
-	equal(t, "what was deleted", string(one.PrevKvs[0].Value), "of a")
+	equal(t, "deleted value", string(one.PrevKvs[0].Value), "of a")
 	equal(t, "deleted twice", deleted("a").Deleted, 0)
-	equal(t, "revision of a deletion of nothing", deleted("a").Header.Revision, one.Header.Revision)
+	equal(t, "revision of a no-op delete", deleted("a").Header.Revision, one.Header.Revision)
 	equal(t, "by prefix", deleted("d/", clientv3.WithPrefix()).Deleted, 2)
 	equal(t, "by range", deleted("b", clientv3.WithRange(t.dir+"c")).Deleted, 1)
-	equal(t, "the rest", t.names(t.get("", clientv3.WithPrefix())), "c e")
+	equal(t, "remaining keys", t.names(t.get("", clientv3.WithPrefix())), "c e")
 	end := "\xff" + t.dir
 	_, err := t.Put(t.ctx, end, "the last of all keys")
 	t.ok(err)
 	last, err := t.Delete(t.ctx, end, clientv3.WithFromKey())
 	t.ok(err)
-	equal(t, "from a key on", last.Deleted, 1)
+	equal(t, "open-ended range", last.Deleted, 1)
 	_, err = t.Delete(t.ctx, "")
 	t.refused("no key", err, rpctypes.ErrEmptyKey)
 }
@@ -193,10 +193,10 @@ func transactions(t *T) {
 		opposite := append(compares, clientv3.Compare(clientv3.Value(a), "=", "no"))
 		done, err = t.Txn(t.ctx).If(opposite...).Then(clientv3.OpGet(a)).Else(clientv3.OpGet(b)).Commit()
 		t.ok(err)
-		equal(t, fmt.Sprint("a compare too many ", n), done.Succeeded, false)
+		equal(t, fmt.Sprint("one failing compare ", n), done.Succeeded, false)
 		equal(t, "else", string(done.Responses[0].GetResponseRange().Kvs[0].Value), "2")
 	}
-	// All compares are made before anything is written.
+	// All compares are evaluated before the first write.
 	inner := clientv3.OpTxn(
 		[]clientv3.Cmp{clientv3.Compare(clientv3.Value(a), "=", "1")},
 		[]clientv3.Op{clientv3.OpPut(t.dir+"c", "3"), clientv3.OpDelete(b, clientv3.WithPrevKV())},
@@ -207,19 +207,19 @@ func transactions(t *T) {
 	t.ok(err)
 	equal(t, "before", string(done.Responses[0].GetResponsePut().PrevKv.Value), "1")
 	nested := done.Responses[1].GetResponseTxn()
-	equal(t, "the inner one compares what was there", nested.Succeeded, true)
-	equal(t, "its delete", string(nested.Responses[1].GetResponseDeleteRange().PrevKvs[0].Value), "2")
+	equal(t, "nested compare sees the initial state", nested.Succeeded, true)
+	equal(t, "nested delete", string(nested.Responses[1].GetResponseDeleteRange().PrevKvs[0].Value), "2")
 	found := (*clientv3.GetResponse)(done.Responses[2].GetResponseRange())
-	equal(t, "the last sees all", t.names(found), "a c")
+	equal(t, "last read sees all writes", t.names(found), "a c")
 	for _, kv := range t.get("", clientv3.WithPrefix()).Kvs {
-		equal(t, "all have one revision", kv.ModRevision, done.Header.Revision)
+		equal(t, "writes share one revision", kv.ModRevision, done.Header.Revision)
 	}
 }
 
 func refusedTransactions(t *T) {
 	put := clientv3.OpPut(t.dir+"a", "x")
 	_, err := t.Txn(t.ctx).Then(put, put).Commit()
-	t.refused("one key twice", err, rpctypes.ErrDuplicateKey)
+	t.refused("duplicate key", err, rpctypes.ErrDuplicateKey)
 	var many []clientv3.Op
 	for n := range 129 {
 		many = append(many, clientv3.OpPut(fmt.Sprint(t.dir, n), "x"))
@@ -227,7 +227,7 @@ func refusedTransactions(t *T) {
 	_, err = t.Txn(t.ctx).Then(many...).Commit()
 	t.refused("129 operations", err, rpctypes.ErrTooManyOps)
 	_, err = t.Txn(t.ctx).Then(put, clientv3.OpGet(t.dir, clientv3.WithRev(1<<40))).Commit()
-	t.refused("a read of the future", err, rpctypes.ErrFutureRev)
+	t.refused("read at a future revision", err, rpctypes.ErrFutureRev)
 	equal(t, "keys", t.get("", clientv3.WithPrefix()).Count, 0)
 }
 
@@ -239,9 +239,9 @@ func compaction(t *T) {
 	t.ok(err)
 	equal(t, "at the compacted revision", string(t.get("a", clientv3.WithRev(second)).Kvs[0].Value), "2")
 	_, err = t.Get(t.ctx, t.dir+"a", clientv3.WithRev(first))
-	t.refused("before it", err, rpctypes.ErrCompacted)
+	t.refused("before the compacted revision", err, rpctypes.ErrCompacted)
 	_, err = t.Compact(t.ctx, second)
-	t.refused("once more", err, rpctypes.ErrCompacted)
+	t.refused("repeated compaction", err, rpctypes.ErrCompacted)
 	_, err = t.Compact(t.ctx, second+1000)
-	t.refused("the future", err, rpctypes.ErrFutureRev)
+	t.refused("future revision", err, rpctypes.ErrFutureRev)
 }

@@ -8,10 +8,10 @@ import (
 	"go.etcd.io/etcd/client/v3/kubernetes"
 )
 
-// What kube-apiserver's storage is made of.
+// kube are the checks of the operations that kube-apiserver's storage layer uses.
 var kube = []check{
 	{"an API server's objects", objects},
-	{"an API server's pages while others write", pages},
+	{"an API server's pages during concurrent writes", pages},
 	{"an API server's events", apiEvents},
 	{"an API server's compaction", apiCompaction},
 }
@@ -30,24 +30,24 @@ func objects(t *T) {
 		return &found
 	}
 	none := get()
-	equal(t, "a revision before all", none.KV == nil && none.Revision > 0, true)
+	equal(t, "revision of a missing object", none.KV == nil && none.Revision > 0, true)
 	made, err := store.OptimisticPut(t.ctx, key, []byte("1"), 0, kubernetes.PutOptions{})
 	t.ok(err)
 	equal(t, "made", made.Succeeded, true)
 	twice, err := store.OptimisticPut(t.ctx, key, []byte("2"), 0, kubernetes.PutOptions{GetOnFailure: true})
 	t.ok(err)
-	equal(t, "made twice", twice.Succeeded, false)
-	equal(t, "what is there", string(twice.KV.Value), "1")
+	equal(t, "duplicate create", twice.Succeeded, false)
+	equal(t, "existing value", string(twice.KV.Value), "1")
 	changed, err := store.OptimisticPut(t.ctx, key, []byte("2"), made.Revision, kubernetes.PutOptions{})
 	t.ok(err)
 	equal(t, "changed", changed.Succeeded, true)
 	old, err := store.Get(t.ctx, key, kubernetes.GetOptions{Revision: made.Revision})
 	t.ok(err)
-	equal(t, "as it was", string(old.KV.Value), "1")
+	equal(t, "old value", string(old.KV.Value), "1")
 	late, err := store.OptimisticDelete(t.ctx, key, made.Revision, kubernetes.DeleteOptions{GetOnFailure: true})
 	t.ok(err)
-	equal(t, "deleted late", late.Succeeded, false)
-	equal(t, "what is there now", string(late.KV.Value), "2")
+	equal(t, "stale delete", late.Succeeded, false)
+	equal(t, "current value", string(late.KV.Value), "2")
 	gone, err := store.OptimisticDelete(t.ctx, key, changed.Revision, kubernetes.DeleteOptions{})
 	t.ok(err)
 	equal(t, "deleted", gone.Succeeded, true)
@@ -84,7 +84,7 @@ func pages(t *T) {
 		options := kubernetes.ListOptions{Limit: 250, Revision: first.Revision, Continue: next}
 		page, err = store.List(t.ctx, t.dir, options)
 		t.ok(err)
-		equal(t, "what is left", int(page.Count), count-len(all))
+		equal(t, "remaining count", int(page.Count), count-len(all))
 		all = append(all, page.Kvs...)
 	}
 	t.ok(<-writing)
@@ -127,7 +127,7 @@ func apiEvents(t *T) {
 	seen := map[string]bool{}
 	for len(seen) < count {
 		for _, event := range t.next(watch).Events {
-			equal(t, "the value before the end", string(event.PrevKv.Value), "x")
+			equal(t, "value before the delete", string(event.PrevKv.Value), "x")
 			seen[string(event.Kv.Key)] = true
 		}
 	}
@@ -156,8 +156,8 @@ func apiCompaction(t *T) {
 	watch := t.Watch(t.ctx, key, clientv3.WithRev(revision))
 	next, _, won := compact(round, revision)
 	equal(t, "the second round", won, true)
-	equal(t, "its number", next, 2)
-	equal(t, "what others see", t.events(watch, 2), fmt.Sprintf("compact_rev_key=0 compact_rev_key=%d", revision))
+	equal(t, "round number", next, 2)
+	equal(t, "watch events", t.events(watch, 2), fmt.Sprintf("compact_rev_key=0 compact_rev_key=%d", revision))
 	late := t.next(t.Watch(t.ctx, key, clientv3.WithRev(revision-1)))
-	t.refused("a watch from before", late.Err(), rpctypes.ErrCompacted)
+	t.refused("watch from a compacted revision", late.Err(), rpctypes.ErrCompacted)
 }

@@ -11,13 +11,13 @@ import (
 	"go.etcd.io/etcd/client/v3/ordering"
 )
 
-// Packages of the client that lie over its calls.
+// layers are the checks of the client packages that wrap the basic calls.
 var layers = []check{
 	{"a namespace", inNamespace},
 	{"a mirror", mirrored},
-	{"keys that are leased", leasedKeys},
-	{"reads that don't go back", ordered},
-	{"names of endpoints", named},
+	{"leased keys", leasedKeys},
+	{"monotonic reads", ordered},
+	{"endpoint naming", named},
 }
 
 func inNamespace(t *T) {
@@ -76,7 +76,7 @@ func leasedKeys(t *T) {
 		found, err := kv.Get(t.ctx, t.dir+"a")
 		t.ok(err)
 		equal(t, "the owner reads", string(found.Kvs[0].Value), fmt.Sprint(n-1))
-		// Takes the key from its owner's cache first.
+		// The put first invalidates the key in its owner's cache.
 		_, err = other.Put(t.ctx, t.dir+"a", fmt.Sprint(n))
 		t.ok(err)
 	}
@@ -95,7 +95,7 @@ func ordered(t *T) {
 		fresh, err := kv.Get(t.ctx, t.dir+"a")
 		t.ok(err)
 		equal(t, "fresh", string(fresh.Kvs[0].Value), fmt.Sprint(n))
-		// From any node, but not from before what was seen.
+		// Any node may respond, but not with a revision older than one already seen.
 		local, err := kv.Get(t.ctx, t.dir+"a", clientv3.WithSerializable())
 		t.ok(err)
 		equal(t, "any node's", string(local.Kvs[0].Value), fmt.Sprint(n))
@@ -103,7 +103,7 @@ func ordered(t *T) {
 }
 
 func named(t *T) {
-	// Lists come from any node, which needn't have the newest.
+	// Lists are serializable reads, which a lagging node may serve.
 	t.SetEndpoints(t.endpoints[0])
 	manager, err := endpoints.NewManager(t.Client, t.dir+"service")
 	t.ok(err)
@@ -116,5 +116,5 @@ func named(t *T) {
 	t.ok(err)
 	equal(t, "listed", all[key].Addr, "10.0.0.1:80")
 	t.ok(manager.DeleteEndpoint(t.ctx, key))
-	equal(t, "told again", (<-watch)[0].Op, endpoints.Delete)
+	equal(t, "second update", (<-watch)[0].Op, endpoints.Delete)
 }

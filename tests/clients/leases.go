@@ -12,9 +12,9 @@ import (
 
 var leases = []check{
 	{"leases", leased},
-	{"refused leases", refusedLeases},
-	{"a lease that ends", leaseEnds},
-	{"leases that are kept", leasesKept},
+	{"rejected lease requests", refusedLeases},
+	{"lease expiry", leaseEnds},
+	{"lease keepalives", leasesKept},
 }
 
 func leased(t *T) {
@@ -30,7 +30,7 @@ func leased(t *T) {
 		names = append(names, strings.TrimPrefix(string(key), t.dir))
 	}
 	sort.Strings(names)
-	equal(t, "its keys", strings.Join(names, " "), "b c")
+	equal(t, "attached keys", strings.Join(names, " "), "b c")
 	equal(t, "granted", told.GrantedTTL, 600)
 	equal(t, "left", told.TTL > 0 && told.TTL <= 600, true)
 	all, err := t.Leases(t.ctx)
@@ -41,30 +41,30 @@ func leased(t *T) {
 			found++
 		}
 	}
-	equal(t, "how often it is listed", found, 1)
+	equal(t, "occurrences in the list", found, 1)
 	watch := t.begun("", clientv3.WithPrefix())
 	_, err = t.Revoke(t.ctx, lease)
 	t.ok(err)
-	equal(t, "its end", strings.Count(t.events(watch, 2), "-"), 2)
-	equal(t, "the rest", t.names(t.get("", clientv3.WithPrefix())), "a")
+	equal(t, "deletes on revocation", strings.Count(t.events(watch, 2), "-"), 2)
+	equal(t, "remaining keys", t.names(t.get("", clientv3.WithPrefix())), "a")
 	told, err = t.TimeToLive(t.ctx, lease)
 	t.ok(err)
-	equal(t, "left of none", told.TTL, -1)
+	equal(t, "TTL of an unknown lease", told.TTL, -1)
 }
 
 func refusedLeases(t *T) {
 	_, err := t.Revoke(t.ctx, 77)
 	t.refused("revoked", err, rpctypes.ErrLeaseNotFound)
 	_, err = t.KeepAliveOnce(t.ctx, 77)
-	t.refused("kept alive", err, rpctypes.ErrLeaseNotFound)
+	t.refused("keepalive of an unknown lease", err, rpctypes.ErrLeaseNotFound)
 	_, err = t.Grant(t.ctx, 10_000_000_000)
-	t.refused("too long", err, rpctypes.ErrLeaseTTLTooLarge)
+	t.refused("TTL too large", err, rpctypes.ErrLeaseTTLTooLarge)
 }
 
 func leaseEnds(t *T) {
 	watch := t.begun("a")
 	t.put("a", "x", clientv3.WithLease(t.grant(2)))
-	equal(t, "its key's life", t.events(watch, 2), "a=x -a")
+	equal(t, "events of the attached key", t.events(watch, 2), "a=x -a")
 }
 
 func leasesKept(t *T) {
@@ -78,9 +78,9 @@ func leasesKept(t *T) {
 	once := t.grant(600)
 	answer, err := t.KeepAliveOnce(t.ctx, once)
 	t.ok(err)
-	equal(t, "kept once", answer.TTL, 600)
+	equal(t, "single keepalive", answer.TTL, 600)
 	for n := range 5 {
-		// One each second: longer than it would have lived.
+		// One keepalive per second, for longer than the TTL.
 		answer, open := <-alive
 		if !open || answer.TTL != 3 {
 			t.fail("answer %d: %v", n, answer)
@@ -88,5 +88,5 @@ func leasesKept(t *T) {
 	}
 	equal(t, "kept", fmt.Sprint(t.get("kept").Count), "1")
 	cancel()
-	equal(t, "its key's life", t.events(watch, 2), "kept=x -kept")
+	equal(t, "events of the attached key", t.events(watch, 2), "kept=x -kept")
 }

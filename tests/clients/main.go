@@ -1,7 +1,7 @@
 // Command clients drives a cluster with etcd's own Go client and etcdctl.
 //
-// Each check is what somebody's program relies on, and holds for a real etcd as well. Checks that went well are
-// told as "ok NAME", others as "FAILED NAME: why"; then the exit code is 1.
+// Each check covers behaviour that applications rely on, and also passes against a real etcd. A check prints "ok
+// NAME" or "FAILED NAME: reason". The exit code is 1 if any check failed.
 package main
 
 import (
@@ -19,13 +19,14 @@ import (
 	"go.uber.org/zap"
 )
 
-// A check may take so long on a machine that is busy with everything else.
+// The timeout of one check, long enough for a heavily loaded machine.
 const limit = 2 * time.Minute
 
-// Of all clients.
+// The credentials and the CA file of all clients.
 var user, authority string
 
-// withoutUsers are the checks of a cluster that has none, and one whose second cluster would need options of its own.
+// withoutUsers are the checks that are skipped with authentication: they require it to be disabled, or would need
+// separate options for a second cluster.
 var withoutUsers = map[string]bool{
 	"etcdctl auth": true, "a user's name without authentication": true, "etcdctl make-mirror": true,
 }
@@ -36,11 +37,11 @@ type check struct {
 }
 
 func main() {
-	endpoints := flag.String("endpoints", "127.0.0.1:2379", "of a cluster without other users")
-	etcdctl := flag.String("etcdctl", "", "etcdctl's file; none: it isn't checked")
-	only := flag.String("run", "", "checks whose names match this")
-	flag.StringVar(&user, "user", "", "NAME:PASSWORD, where rights are checked")
-	flag.StringVar(&authority, "cacert", "", "who has signed the nodes' certificates")
+	endpoints := flag.String("endpoints", "127.0.0.1:2379", "endpoints of a cluster that no other client uses")
+	etcdctl := flag.String("etcdctl", "", "path of etcdctl; if empty, its checks are skipped")
+	only := flag.String("run", "", "run only the checks whose names match this pattern")
+	flag.StringVar(&user, "user", "", "NAME:PASSWORD, if authentication is enabled")
+	flag.StringVar(&authority, "cacert", "", "CA file that verifies the nodes' certificates")
 	flag.Parse()
 
 	checks := append(append(keys, watches...), leases...)
@@ -66,7 +67,7 @@ func main() {
 	os.Exit(code)
 }
 
-// config ends all that a client does with the check's time, also what takes no context.
+// config binds all of a client's calls to the check's deadline, including those that take no context.
 func config(ctx context.Context, endpoints []string) clientv3.Config {
 	config := clientv3.Config{Context: ctx, Endpoints: endpoints, DialTimeout: limit, Logger: zap.NewNop()}
 	config.Username, config.Password, _ = strings.Cut(user, ":")
@@ -92,7 +93,7 @@ func try(check check, endpoints []string, etcdctl string) (err error) {
 			err = fmt.Errorf("%s", string(why))
 		}
 	}()
-	// Another one each time, so that a cluster can be checked again.
+	// Each run uses a new directory, so that the same cluster can be checked again.
 	dir := fmt.Sprintf("/%d/%s/", time.Now().UnixNano(), strings.ReplaceAll(check.name, " ", "-"))
 	check.run(&T{Client: client, ctx: ctx, dir: dir, endpoints: endpoints, etcdctl: etcdctl})
 	return nil

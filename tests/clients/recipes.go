@@ -18,7 +18,7 @@ var recipes = []check{
 	{"software transactional memory", memory},
 	{"queues", queues},
 	{"barriers", barriers},
-	{"a lock of readers and writers", readersAndWriters},
+	{"a read-write lock", readersAndWriters},
 }
 
 func (t *T) session() *concurrency.Session {
@@ -41,7 +41,7 @@ func mutex(t *T) {
 				return err
 			}
 			if inside.Add(1) != 1 {
-				return errors.New("two are inside")
+				return errors.New("two clients hold the mutex")
 			}
 			inside.Add(-1)
 			if err := mutex.Unlock(t.ctx); err != nil {
@@ -58,7 +58,7 @@ func mutex(t *T) {
 	owned, err := t.Txn(t.ctx).If(held.IsOwner()).Commit()
 	t.ok(err)
 	equal(t, "owner", owned.Succeeded, true)
-	// Who goes away leaves its lock.
+	// Closing a session releases its lock.
 	t.ok(mine.Close())
 	t.ok(waiting.Lock(t.ctx))
 	t.ok(other.Close())
@@ -69,7 +69,7 @@ func election(t *T) {
 	one := concurrency.NewElection(first, t.dir+"seat")
 	two := concurrency.NewElection(second, t.dir+"seat")
 	_, err := one.Leader(t.ctx)
-	t.refused("nobody leads", err, concurrency.ErrElectionNoLeader)
+	t.refused("no leader", err, concurrency.ErrElectionNoLeader)
 	t.ok(one.Campaign(t.ctx, "one"))
 	ctx, cancel := context.WithCancel(t.ctx)
 	defer cancel()
@@ -101,7 +101,7 @@ func memory(t *T) {
 	for _, name := range []string{"a", "b", "c"} {
 		t.put(name, "100")
 	}
-	// It reads at a revision that another node may not have yet.
+	// The STM reads at a revision that another node may not have applied yet.
 	t.SetEndpoints(t.endpoints[0])
 	levels := []concurrency.Isolation{
 		concurrency.SerializableSnapshot, concurrency.Serializable, concurrency.RepeatableReads,
@@ -140,7 +140,7 @@ func memory(t *T) {
 		stm.Put(t.dir+"a", "wrong")
 		return stop
 	}, concurrency.WithIsolation(levels[2]))
-	t.refused("given up", err, stop)
+	t.refused("aborted transaction", err, stop)
 }
 
 func queues(t *T) {
@@ -155,7 +155,7 @@ func queues(t *T) {
 		equal(t, "in order", value, fmt.Sprint(n))
 		value, err = first.Dequeue()
 		t.ok(err)
-		equal(t, "the most urgent", value, fmt.Sprint(4-n))
+		equal(t, "priority order", value, fmt.Sprint(4-n))
 	}
 }
 
@@ -194,7 +194,7 @@ func readersAndWriters(t *T) {
 				return err
 			}
 			if writers.Add(1) != 1 || readers.Load() != 0 {
-				return errors.New("a writer isn't alone")
+				return errors.New("a writer does not hold the lock exclusively")
 			}
 			writers.Add(-1)
 			return lock.Unlock()
@@ -204,7 +204,7 @@ func readersAndWriters(t *T) {
 		}
 		readers.Add(1)
 		if writers.Load() != 0 {
-			return errors.New("a reader beside a writer")
+			return errors.New("a reader and a writer both hold the lock")
 		}
 		readers.Add(-1)
 		return lock.RUnlock()

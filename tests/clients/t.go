@@ -10,7 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// T is what a check has: a client of its own, and a directory that no other check uses.
+// T is the context of a check: its own client, and a directory that no other check uses.
 type T struct {
 	*clientv3.Client
 	ctx       context.Context
@@ -31,7 +31,7 @@ func (t *T) ok(err error) {
 	}
 }
 
-// refused expects one error and no other.
+// refused expects exactly this error.
 func (t *T) refused(what string, got, want error) {
 	if !errors.Is(got, want) {
 		t.fail("%s: got error %q, want %q", what, fmt.Sprint(got), want)
@@ -44,7 +44,7 @@ func equal[V comparable](t *T, what string, got, want V) {
 	}
 }
 
-// put returns the revision.
+// put writes a key and returns the revision.
 func (t *T) put(name, value string, options ...clientv3.OpOption) int64 {
 	done, err := t.Put(t.ctx, t.dir+name, value, options...)
 	t.ok(err)
@@ -57,7 +57,7 @@ func (t *T) get(name string, options ...clientv3.OpOption) *clientv3.GetResponse
 	return found
 }
 
-// names lists what was found, without the directory.
+// names lists the keys of a response, without the directory.
 func (t *T) names(found *clientv3.GetResponse) string {
 	var names []string
 	for _, kv := range found.Kvs {
@@ -72,7 +72,7 @@ func (t *T) grant(seconds int64) clientv3.LeaseID {
 	return lease.ID
 }
 
-// next waits for a watch's next answer.
+// next waits for a watch's next response.
 func (t *T) next(watch clientv3.WatchChan) clientv3.WatchResponse {
 	select {
 	case told, open := <-watch:
@@ -81,12 +81,12 @@ func (t *T) next(watch clientv3.WatchChan) clientv3.WatchResponse {
 		}
 		return told
 	case <-t.ctx.Done():
-		t.fail("a watch told nothing")
+		t.fail("timed out waiting for a watch response")
 		panic("unreachable")
 	}
 }
 
-// events waits for so many, and lists them.
+// events waits for count events and lists them.
 func (t *T) events(watch clientv3.WatchChan, count int) string {
 	var all []string
 	for len(all) < count {
@@ -107,7 +107,7 @@ func (t *T) event(event *mvccpb.Event) string {
 	return name + "=" + string(event.Kv.Value)
 }
 
-// together runs so many at a time, and expects that all succeed.
+// together runs count calls concurrently and expects all of them to succeed.
 func (t *T) together(count int, run func(n int) error) {
 	results := make(chan error, count)
 	for n := range count {

@@ -26,12 +26,12 @@ func status(t *T) {
 		var major, minor, patch int
 		_, err = fmt.Sscanf(told.Version, "%d.%d.%d", &major, &minor, &patch)
 		t.ok(err)
-		equal(t, "a version with all that Kubernetes asks for: "+told.Version, major == 3 && minor >= 6, true)
+		equal(t, "version supports the features that Kubernetes needs: "+told.Version, major == 3 && minor >= 6, true)
 		equal(t, "sizes, term, index", told.DbSize > 0 && told.RaftTerm > 0 && told.RaftIndex > 0, true)
 		equal(t, "a voter", told.IsLearner, false)
 		equal(t, "errors", strings.Join(told.Errors, " "), "")
 	}
-	equal(t, "leaders, as all say", len(leaders), 1)
+	equal(t, "distinct leaders reported", len(leaders), 1)
 	equal(t, "a leader", leaders[0], false)
 }
 
@@ -40,7 +40,7 @@ func hashes(t *T) {
 	t.put("a", "y")
 	found := map[uint32]bool{}
 	for _, endpoint := range t.endpoints {
-		// An older revision than a node may have seen last.
+		// The node may not have applied the revision yet.
 		t.ok(readThrough(t, endpoint))
 		told, err := t.HashKV(t.ctx, endpoint, revision)
 		t.ok(err)
@@ -50,7 +50,7 @@ func hashes(t *T) {
 	equal(t, "hashes of one revision", len(found), 1)
 }
 
-// readThrough makes one node see all that was written.
+// readThrough makes one node catch up with all earlier writes.
 func readThrough(t *T, endpoint string) error {
 	client, err := clientv3.New(config(t.ctx, []string{endpoint}))
 	if err != nil {
@@ -69,7 +69,7 @@ func members(t *T) {
 		equal(t, member.Name+" has an address", len(member.ClientURLs) > 0 && len(member.PeerURLs) > 0, true)
 	}
 	t.ok(t.Sync(t.ctx))
-	equal(t, "endpoints that it learnt", len(t.Endpoints()), len(t.endpoints))
+	equal(t, "discovered endpoints", len(t.Endpoints()), len(t.endpoints))
 	t.put("a", "through one of them")
 }
 
@@ -97,5 +97,5 @@ func userWithoutAuthentication(t *T) {
 	t.ok(err)
 	equal(t, "enabled", told.Enabled, false)
 	_, err = client.Authenticate(t.ctx, "root", "secret")
-	t.refused("asked for a token", err, rpctypes.ErrAuthNotEnabled)
+	t.refused("token request", err, rpctypes.ErrAuthNotEnabled)
 }

@@ -13,15 +13,15 @@ import (
 var watches = []check{
 	{"a watch from now", watchFromNow},
 	{"watches with filters", watchFiltered},
-	{"a watch from the past", watchFromThePast},
+	{"a watch from a past revision", watchFromThePast},
 	{"a watch from the compacted revision", watchFromTheCompacted},
-	{"a watch from the future", watchFromTheFuture},
-	{"progress that is asked for", watchProgress},
-	{"a watch of much at once", watchMuch},
+	{"a watch from a future revision", watchFromTheFuture},
+	{"requested progress notifications", watchProgress},
+	{"a watch with large responses", watchMuch},
 	{"many watches", watchMany},
 }
 
-// begun waits until a watch is there, so that what follows is told.
+// begun waits until a watch is established, so that it receives all later changes.
 func (t *T) begun(name string, options ...clientv3.OpOption) clientv3.WatchChan {
 	watch := t.Watch(t.ctx, t.dir+name, append(options, clientv3.WithCreatedNotify())...)
 	told := t.next(watch)
@@ -45,11 +45,11 @@ func watchFromNow(t *T) {
 	done, err := t.Txn(t.ctx).Then(clientv3.OpPut(t.dir+"b", "1"), clientv3.OpPut(t.dir+"c", "2"), clientv3.OpDelete(t.dir+"a")).Commit()
 	t.ok(err)
 	told = t.next(watch)
-	equal(t, "events of a transaction, told together", len(told.Events), 3)
+	equal(t, "events of a transaction in one response", len(told.Events), 3)
 	equal(t, "their revision", told.Events[2].Kv.ModRevision, done.Header.Revision)
 	cancel()
 	for range watch {
-		// Ends.
+		// The loop ends when the cancelled watch closes its channel.
 	}
 }
 
@@ -66,7 +66,7 @@ func watchFiltered(t *T) {
 	equal(t, "puts", t.events(puts, 4), "a=x b=x c=x d=x")
 	equal(t, "deletes", t.events(deletes, 4), "-a -b -c -d")
 	equal(t, "b to d", t.events(part, 4), "b=x -b c=x -c")
-	equal(t, "from c on", t.events(rest, 4), "c=x -c d=x -d")
+	equal(t, "open-ended range", t.events(rest, 4), "c=x -c d=x -d")
 }
 
 func watchFromThePast(t *T) {
@@ -82,7 +82,7 @@ func watchFromThePast(t *T) {
 		t.ok(told.Err())
 		for _, event := range told.Events {
 			equal(t, "value", string(event.Kv.Value), fmt.Sprint(n))
-			equal(t, "value before", string(event.PrevKv.Value), fmt.Sprint(n-1))
+			equal(t, "previous value", string(event.PrevKv.Value), fmt.Sprint(n-1))
 			equal(t, "in order", event.Kv.ModRevision > last, true)
 			last = event.Kv.ModRevision
 			n++
@@ -128,7 +128,7 @@ func watchProgress(t *T) {
 	equal(t, "created", t.next(watch).Created, true)
 	revision := t.put("a", "1")
 	equal(t, "event", t.events(watch, 1), "a=1")
-	// A server needn't answer while a watch of the stream isn't up to date.
+	// A server may ignore a progress request while any watch of the stream is catching up.
 	again := time.NewTicker(200 * time.Millisecond)
 	defer again.Stop()
 	for {
@@ -141,7 +141,7 @@ func watchProgress(t *T) {
 			return
 		case <-again.C:
 		case <-t.ctx.Done():
-			t.fail("no progress was told")
+			t.fail("no progress notification was received")
 		}
 	}
 }

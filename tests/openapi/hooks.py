@@ -1,4 +1,4 @@
-"""What schemathesis has to know of Caucus: calls that wait by design, and what the description says beyond schemas."""
+"""Schemathesis hooks for Caucus: handling of blocking calls, and checks that the schemas cannot express."""
 
 import re
 from typing import Any
@@ -6,7 +6,7 @@ from typing import Any
 import schemathesis  # type: ignore[import-not-found]
 from schemathesis.core import NotSet  # type: ignore[import-not-found]
 
-# Seconds. A call that waits for a lock or a leader would do so for up to an hour.
+# The maximum wait in seconds. A call that waits for a lock or a leader could otherwise block for an hour.
 WAIT_MAX = 0.05
 WAITS = {
     "acquire_lock",
@@ -16,21 +16,21 @@ WAITS = {
     "fetch_messages",
     "leave_barrier",
 }
-# Streams that say nothing until something happens. `check` has published a message to this topic.
+# Streams that stay silent until an event occurs. `check` has published a message to the topic below.
 QUIET = {"consume_stream", "subscribe", "watch"}
 TOPIC = {"topic": "news", "consumer": "reader"}
-# What takes something away for good is asked of nodes and groups that aren't there: all others need those that are.
-TAKES_AWAY = {"drain_node", "remove_node", "replace_node", "remove_group"}
+# Destructive operations are directed at nonexistent nodes and groups, because the other tests need the real ones.
+DESTRUCTIVE = {"drain_node", "remove_node", "replace_node", "remove_group"}
 ABSENT = 77
-# Each group that is added takes memory. After so many more are asked for than there may be.
+# Each new group uses memory. After these additions, requests ask for more groups than the limit allows.
 GROUPS_ADDED = iter([1, 1])
 GROUPS_TOO_MANY = 60_000
-# With less time a request may be answered 504, as it should be.
+# With a shorter timeout, a request may legitimately return 504.
 TIMEOUT_MIN = 5.0
 
 
 def close(schema: Any) -> None:
-    """Allows answers no fields but those that are described: clients are to accept more, the description isn't to lack any."""
+    """Forbids undocumented response fields. Clients must tolerate new fields, but the document must list them all."""
     if isinstance(schema, list):
         for one in schema:
             close(one)
@@ -52,8 +52,8 @@ def is_seconds(value: Any, limit: float) -> bool:
     return isinstance(value, int | float) and not isinstance(value, bool) and 0 < value <= limit
 
 
-def give_news(name: str, case: Any, query: dict[str, Any]) -> None:
-    """Lets a stream have something to tell at once: else each example would take all the time that it may."""
+def ensure_event(name: str, case: Any, query: dict[str, Any]) -> None:
+    """Makes a stream deliver an event immediately. Otherwise each example would run until its timeout."""
     (case.headers or {}).pop("Last-Event-ID", None)
     if name == "watch":
         query.pop("from", None)
@@ -68,7 +68,7 @@ def give_news(name: str, case: Any, query: dict[str, Any]) -> None:
 def before_call(_context: Any, case: Any, _kwargs: dict[str, Any]) -> None:
     name = case.operation.definition.raw["operationId"]
     if name in WAITS and (case.body is None or isinstance(case.body, NotSet)):
-        # No word about the time is the longest of all.
+        # An omitted `wait` means the longest wait.
         case.body, case.media_type = {}, "application/json"
     if name in WAITS and isinstance(case.body, dict):
         wait = case.body.get("wait")
@@ -76,11 +76,11 @@ def before_call(_context: Any, case: Any, _kwargs: dict[str, Any]) -> None:
             case.body["wait"] = WAIT_MAX
     query = case.query if isinstance(case.query, dict) else {}
     if name in QUIET and case.method == "GET" and isinstance(case.query, dict):
-        give_news(name, case, query)
+        ensure_event(name, case, query)
     elif isinstance(case.path_parameters, dict) and case.path_parameters.get("topic") == TOPIC["topic"]:
-        # Names are learnt from what is listed. This topic is to stay as it is.
+        # Schemathesis reuses names from list responses. This topic must not be modified.
         case.path_parameters["topic"] = "example"
-    if name in TAKES_AWAY and isinstance(case.path_parameters, dict):
+    if name in DESTRUCTIVE and isinstance(case.path_parameters, dict):
         is_number = (str(value).isdecimal() for value in case.path_parameters.values())
         if all(is_number):
             case.path_parameters = dict.fromkeys(case.path_parameters, ABSENT)
@@ -93,11 +93,11 @@ def before_call(_context: Any, case: Any, _kwargs: dict[str, Any]) -> None:
 
 
 def codes_conformance(_context: Any, response: Any, case: Any) -> None:
-    """A problem has one of the codes that the description names for its status."""
+    """Checks that a problem response has one of the codes documented for its status."""
     described = case.operation.definition.raw["responses"].get(str(response.status_code), {})
     if "application/problem+json" in described.get("content", {}):
         code = response.json()["code"]
-        assert code in re.findall(r"`(\w+)`", described["description"]), f"{response.status_code} isn't described with {code}"
+        assert code in re.findall(r"`(\w+)`", described["description"]), f"{response.status_code} does not document {code}"
 
 
 schemathesis.hook(before_load_schema)

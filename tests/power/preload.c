@@ -1,22 +1,23 @@
-// Notes how far each file is on disk, for a test that takes the power away (see src/lib.rs).
+// Records how much of each file is durable, for tests that simulate power loss (see src/lib.rs).
 //
-// Loaded before the C library (LD_PRELOAD), it sees each call that makes something durable or changes a
-// name below POWER_LOSS_DIR, and appends a line to POWER_LOSS_LOG:
+// The library is loaded with LD_PRELOAD. It intercepts each call that makes data durable or changes a directory entry under
+// POWER_LOSS_DIR, and appends a line to POWER_LOSS_LOG:
 //
 //   C ino path             a new file or directory
-//   T ino length           cut to this length
-//   S ino length           a file is on disk up to this length, or the names in a directory are
-//   R ino from to saved    another name; `saved` is where the file that had it before can be found, or -
-//   U path saved           a name less
+//   T ino length           truncated to this length
+//   S ino length           a file is durable up to this length, or a directory's entries are durable
+//   R ino from to saved    a rename; `saved` is a link to the file that it replaced, or -
+//   U path saved           an unlink
 //
-// A line for what becomes durable is written after the fact and all others before it, so a process that dies
-// in between is told too little, never too much. A file that loses its last name gets another one beside
-// the log: it can come back, and its inode's number names no other file meanwhile.
+// A line that records durability is written after its call, and all other lines before it, so a crash in between can only
+// understate what is durable. A file that loses its last name gets a hard link next to the log, so that it can be restored and
+// its inode number is not reused.
 //
-// POWER_LOSS_AT=N: the process dies before or after one of its calls, at the Nth such moment.
-// The file POWER_LOSS_LOG.next says `CALL PART N`: so it dies at the Nth moment of such calls ("new", "sync", "cut",
-// "name", "gone") with a file that has this part in its name. It is looked for at each moment, so a test can make it any time.
-// POWER_LOSS_LIE=SUFFIX,...: nothing is noted of syncs of files that end like this, as if they were left out.
+// POWER_LOSS_AT=N kills the process at the Nth crash point. Crash points lie before and after intercepted calls.
+// If the file POWER_LOSS_LOG.next contains `CALL PART N`, the process is killed at the Nth crash point of such calls ("new",
+// "sync", "cut", "name", "gone") on a file whose name contains PART. The file is read at every crash point, so a test can
+// create it at any time.
+// POWER_LOSS_LIE=SUFFIX,... omits the syncs of files with these suffixes from the log, as if they had been skipped.
 
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -32,7 +33,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-// Two threads that look one up at the same time find the same.
+// The race is benign: concurrent lookups find the same symbol.
 #define REAL(name)                                     \
     ({                                                 \
         static __typeof__(&name) found;                \
@@ -65,12 +66,12 @@ __attribute__((format(printf, 1, 2))) static void note(const char *format, ...) 
     va_start(arguments, format);
     int length = vsnprintf(line, sizeof line, format, arguments);
     va_end(arguments);
-    // A log with a hole would let the test blame the wrong one.
+    // An incomplete log would make the test blame the wrong component.
     if (length >= (int)sizeof line || write(log_fd, line, length) != length) abort();
     errno = error;
 }
 
-// Whether this is the moment that the test's file asks for.
+// Whether this is the crash point that POWER_LOSS_LOG.next requests.
 static int is_next(const char *call, const char *path) {
     static atomic_long seen;
     char name[PATH_MAX], text[64] = "", wanted[16], part[32];
@@ -107,7 +108,7 @@ static int path_of(int fd, char full[PATH_MAX]) {
     return 1;
 }
 
-// The whole path; whether it is one of ours.
+// Resolves the absolute path, and returns whether it is under POWER_LOSS_DIR.
 static int ours(int at, const char *path, char full[PATH_MAX]) {
     if (log_fd < 0) return 0;
     full[0] = 0;
@@ -119,7 +120,7 @@ static int ours(int at, const char *path, char full[PATH_MAX]) {
     return is_inside(full);
 }
 
-// Another name for a file that is about to lose its own.
+// Creates a hard link to a file that is about to be unlinked or replaced.
 static void save(const char *full, char saved[PATH_MAX]) {
     long number = atomic_fetch_add(&saved_files, 1);
     snprintf(saved, PATH_MAX, "%.*s.%d.%ld", PATH_MAX - 64, log_path, getpid(), number);
@@ -181,7 +182,7 @@ static int do_sync(int fd, int (*real)(int)) {
     if (log_fd < 0 || fstat(fd, &found) != 0 || !path_of(fd, full) || !is_inside(full)) return real(fd);
     moment("sync", full);
     int result = real(fd);
-    // The length from before: what another thread adds meanwhile may be on disk or not.
+    // Record the length before the sync: data that another thread appends concurrently may not be durable.
     if (result == 0 && !is_lied_about(full)) note("S\t%lu\t%ld\n", found.st_ino, (long)found.st_size);
     moment("sync", full);
     return result;

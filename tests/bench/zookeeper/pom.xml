@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Nothing is built by it: it names the ZooKeeper that the benchmarks run, with what that needs at run time. -->
+<!-- This POM builds nothing. It pins the ZooKeeper version for the benchmarks, with its runtime dependencies. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>caucus</groupId>
@@ -12,7 +12,7 @@
       <artifactId>zookeeper</artifactId>
       <version>3.9.6</version>
     </dependency>
-    <!-- ZooKeeper says of these that they are provided: its own archive has them. -->
+    <!-- ZooKeeper declares these as provided, because its own distribution bundles them. -->
     <dependency>
       <groupId>io.dropwizard.metrics</groupId>
       <artifactId>metrics-core</artifactId>

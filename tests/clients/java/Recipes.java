@@ -30,14 +30,14 @@ import org.apache.curator.x.discovery.ServiceDiscoveryBuilder;
 import org.apache.curator.x.discovery.ServiceInstance;
 import org.apache.zookeeper.CreateMode;
 
-/** Curator's recipes, as programs use them. Each check ends the program if it fails. */
+/** Tests Curator's recipes as applications use them. A failed check ends the program. */
 public final class Recipes {
     private static final int SESSION_MS = 20_000;
     private static final long PATIENCE_S = 60;
 
     private Recipes() {}
 
-    /** Runs all recipes, or with a second argument holds on while servers are lost. */
+    /** Runs all recipes or, with a second argument, keeps one session alive while servers fail. */
     public static void main(String[] args) throws Exception {
         if (args.length > 1) {
             Survivor.run(args[0]);
@@ -104,11 +104,11 @@ public final class Recipes {
         shared.readLock().acquire();
         check(theirs.readLock().acquire(PATIENCE_S, TimeUnit.SECONDS), "readers share a lock");
         theirs.readLock().release();
-        check(!theirs.writeLock().acquire(200, TimeUnit.MILLISECONDS), "a writer waits for them");
+        check(!theirs.writeLock().acquire(200, TimeUnit.MILLISECONDS), "a writer waits for the readers");
         shared.readLock().release();
         InterProcessSemaphoreV2 places = new InterProcessSemaphoreV2(one, "/recipes/places", 2);
         var taken = places.acquire(2);
-        check(places.acquire(200, TimeUnit.MILLISECONDS) == null, "a semaphore has so many places");
+        check(places.acquire(200, TimeUnit.MILLISECONDS) == null, "a semaphore limits its leases");
         places.returnAll(taken);
         threads.shutdown();
     }
@@ -119,10 +119,10 @@ public final class Recipes {
         first.await();
         LeaderLatch second = new LeaderLatch(other, "/recipes/leader", "second");
         second.start();
-        await(() -> second.getParticipants().size() == 2, "both stand for election");
-        check("first".equals(second.getLeader().getId()), "the first one leads");
+        await(() -> second.getParticipants().size() == 2, "both clients are candidates");
+        check("first".equals(second.getLeader().getId()), "the first candidate is the leader");
         first.close();
-        check(second.await(PATIENCE_S, TimeUnit.SECONDS), "the other one follows");
+        check(second.await(PATIENCE_S, TimeUnit.SECONDS), "the second candidate takes over");
         second.close();
     }
 
@@ -139,7 +139,7 @@ public final class Recipes {
         Thread.sleep(100);
         check(!waiting.isDone(), "a barrier holds");
         barrier.removeBarrier();
-        check(waiting.get(), "and lets go");
+        check(waiting.get(), "the barrier releases its waiter");
         CompletableFuture<Boolean> entering = CompletableFuture.supplyAsync(() -> {
             try {
                 return new DistributedDoubleBarrier(other, "/recipes/double", 2).enter(PATIENCE_S, TimeUnit.SECONDS);
@@ -174,7 +174,7 @@ public final class Recipes {
             one.setData().forPath("/recipes/cached/a/7", new byte[] {2});
             one.delete().forPath("/recipes/cached/a/8");
             await(() -> cache.size() == 51 && cache.get("/recipes/cached/a/7").get().getData()[0] == 2,
-                    "a cache has what there is");
+                    "a cache contains the existing znodes");
         }
     }
 
@@ -188,9 +188,9 @@ public final class Recipes {
         }
         PersistentNode node = new PersistentNode(one, CreateMode.EPHEMERAL, false, "/recipes/here", new byte[0]);
         node.start();
-        check(node.waitForInitialCreate(PATIENCE_S, TimeUnit.SECONDS), "a node of a session is there");
+        check(node.waitForInitialCreate(PATIENCE_S, TimeUnit.SECONDS), "the ephemeral znode exists");
         other.delete().forPath("/recipes/here");
-        await(() -> other.checkExists().forPath("/recipes/here") != null, "and comes back when it is deleted");
+        await(() -> other.checkExists().forPath("/recipes/here") != null, "the znode is recreated after deletion");
         node.close();
     }
 
@@ -200,7 +200,7 @@ public final class Recipes {
         try (ServiceDiscovery<Void> mine = services(one, instance); ServiceDiscovery<Void> theirs = services(other, null)) {
             await(() -> theirs.queryForInstances("web").size() == 1, "a service is found");
             mine.unregisterService(instance);
-            await(() -> theirs.queryForInstances("web").isEmpty(), "and isn't when it is gone");
+            await(() -> theirs.queryForInstances("web").isEmpty(), "a removed service is not found");
         }
     }
 
@@ -215,7 +215,7 @@ public final class Recipes {
         return services;
     }
 
-    /** A client that goes on while servers are lost: its session must live, and so must what goes with it. */
+    /** A client that keeps working while servers fail. Its session, ephemeral znode and watch must survive. */
     private static final class Survivor {
         static void run(String servers) throws Exception {
             ConcurrentLinkedQueue<ConnectionState> states = new ConcurrentLinkedQueue<>();
@@ -236,7 +236,7 @@ public final class Recipes {
                 try {
                     while (System.in.read() >= 0) {}
                 } catch (java.io.IOException error) {
-                    // It has ended, too.
+                    // The input has ended in this case too.
                 }
             });
             ends.start();
@@ -250,12 +250,12 @@ public final class Recipes {
                 longest = Math.max(longest, System.nanoTime() - begun);
             }
             String found = new String(client.getData().forPath("/survivor/count"), StandardCharsets.UTF_8);
-            check(found.equals(String.valueOf(count)), "all writes are there");
+            check(found.equals(String.valueOf(count)), "all writes are present");
             check(!states.contains(ConnectionState.LOST), "no session was lost");
-            check(client.getZookeeperClient().getZooKeeper().getSessionId() == session, "it is the same one");
-            check(client.checkExists().forPath("/survivor/here").getEphemeralOwner() == session, "its node is there");
+            check(client.getZookeeperClient().getZooKeeper().getSessionId() == session, "the session ID is unchanged");
+            check(client.checkExists().forPath("/survivor/here").getEphemeralOwner() == session, "the ephemeral znode exists");
             client.setData().forPath("/survivor/here", new byte[] {1});
-            check(told.await(PATIENCE_S, TimeUnit.SECONDS), "its watch stands");
+            check(told.await(PATIENCE_S, TimeUnit.SECONDS), "the watch still fires");
             System.out.println(count + " writes, " + states.size() + " changes of the connection, longest "
                     + Duration.ofNanos(longest).toMillis() + " ms");
         }

@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Nothing is built by it: it names the ZooKeeper that tests compare with, and the clients that they drive. -->
+<!-- This POM builds nothing. It pins the reference ZooKeeper server and the clients that the tests use. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>caucus</groupId>
@@ -18,7 +18,7 @@
         </exclusion>
       </exclusions>
     </dependency>
-    <!-- ZooKeeper says of these that they are provided: its own archive has them. -->
+    <!-- ZooKeeper declares these as provided, because its own distribution bundles them. -->
     <dependency>
       <groupId>io.dropwizard.metrics</groupId>
       <artifactId>metrics-core</artifactId>

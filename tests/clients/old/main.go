@@ -1,5 +1,5 @@
-// Command old writes, watches and asks for status with a client that names no host in the `:authority` of its
-// calls: client/v3 3.5.0, which Kubernetes 1.22 and 1.23 have.
+// Command old writes, watches and requests the status with a client that sends no host in the `:authority`
+// header: client/v3 3.5.0, as used by Kubernetes 1.22 and 1.23.
 package main
 
 import (
@@ -32,7 +32,7 @@ func run(endpoints []string) error {
 	if told := <-watch; !told.Created {
 		return fmt.Errorf("watch: %v", told.Err())
 	}
-	// The first calls write the authority out, later ones point at the first.
+	// The first calls send `:authority` as a literal; later calls refer to it in the HPACK table.
 	for n := range 20 {
 		if _, err := client.Put(ctx, "/old/a", fmt.Sprint(n)); err != nil {
 			return fmt.Errorf("put: %w", err)

@@ -15,14 +15,17 @@ import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
-/** What users of Kafka do: topics come and go, messages are sent and read. Arguments: the broker, and a name for the topic. */
+/**
+ * A typical Kafka workload: creates and deletes topics, and produces and consumes messages. Arguments: the broker and a topic
+ * name.
+ */
 public final class Work {
     private static final int MESSAGES = 200;
     private static final long PATIENCE_S = 90;
 
     private Work() {}
 
-    /** Ends with 0 if all messages arrive. */
+    /** Exits with status 0 if all messages arrive. */
     public static void main(String[] args) throws Exception {
         String topic = args[1];
         Properties settings = new Properties();

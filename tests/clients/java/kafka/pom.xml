@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Nothing is built by it: it names the Kafka that tests run, the last one that keeps what it knows in ZooKeeper. -->
+<!-- This POM builds nothing. It pins the Kafka version for the tests: the last that stores its metadata in ZooKeeper. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>caucus</groupId>
