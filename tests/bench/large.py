@@ -243,7 +243,7 @@ def figures(results: Results) -> list[Figure]:
             table.append(figure)
 
     def to_etcd(what: str, phase: str, name: str, unit: str, bound: str = "") -> None:
-        add(phase, Figure(f"{what}, to etcd", unit, value(phase, name), bound, True, value(phase, name, "etcd")))
+        add(phase, Figure(f"{what}, relative to etcd", unit, value(phase, name), bound, True, value(phase, name, "etcd")))
 
     def alone(what: str, phase: str, name: str, unit: str, bound: str = "") -> None:
         add(phase, Figure(what, unit, value(phase, name), bound))
@@ -255,13 +255,13 @@ def figures(results: Results) -> list[Figure]:
     to_etcd(f"first page of {pods.PAGE_KEYS} pods", "page", "first_page_ms", "ms", "≤ 2")
     to_etcd("`count_only`", "page", "count_ms", "ms", "≤ 2")
     to_etcd(f"all pods in pages of {pods.PAGE_KEYS}", "list", "seconds", "s", "≤ 0.7")
-    to_own(f"p99 of writes while {LISTERS} clients list, to p99 without", "overload", "p99_ms", "p99_ms_alone", "ms", "≤ 3")
-    alone("failed writes meanwhile", "overload", "failed_writes", "", "≤ 0")
-    alone("failed lists meanwhile", "overload", "failed_lists", "", "≤ 0")
-    alone("pods listed meanwhile", "overload", "listed_keys_per_s", "/s")
+    to_own(f"p99 of writes while {LISTERS} clients list, relative to none", "overload", "p99_ms", "p99_ms_alone", "ms", "≤ 3")
+    alone("failed writes during those lists", "overload", "failed_writes", "", "≤ 0")
+    alone("failed lists", "overload", "failed_lists", "", "≤ 0")
+    alone("pods listed by those clients", "overload", "listed_keys_per_s", "/s")
     for state in ("uncompacted", "uncompacted_busy", "compacted", "compacted_busy"):
-        words = state.replace("_busy", ", beside writes")
-        to_own(f"aged directory to a new one, {words}", "age", f"{state}_ms", f"{state}_ms_new", "ms", "≤ 2")
+        words = state.replace("_busy", ", during writes")
+        to_own(f"aged directory, relative to a new one, {words}", "age", f"{state}_ms", f"{state}_ms_new", "ms", "≤ 2")
     to_etcd("creates", "fill", "creates_per_s", "/s")
     to_etcd("disk writes per create and node", "fill", "kib_per_create", "KiB", "≤ 1")
     to_etcd("disk space of a node after the fill", "fill", "disk_mib", "MiB")
@@ -270,8 +270,8 @@ def figures(results: Results) -> list[Figure]:
     for what, phase in (("vnode move", "move"), ("replica rebuild", "rebuild"), ("restore", "restore")):
         alone(what, phase, "mb_per_s", "MB/s", "≥ 40")
     alone("backup", "backup", "mb_per_s", "MB/s")
-    to_own("disk space returned after compaction, to the growth", "reclaim", "returned_mib", "grown_mib", "MiB", "≥ 0.75")
+    to_own("disk space freed by compaction, relative to growth", "reclaim", "returned_mib", "grown_mib", "MiB", "≥ 0.75")
     for what, phase in (("move", "move"), ("backup", "backup"), ("rebuild", "rebuild"), ("compaction", "reclaim")):
-        alone(f"slowest write beside the {what}", phase, "slowest_write_ms", "ms", "≤ 500")
-        alone(f"failed writes beside the {what}", phase, "failed_writes", "", "≤ 0")
+        alone(f"slowest write during the {what}", phase, "slowest_write_ms", "ms", "≤ 500")
+        alone(f"failed writes during the {what}", phase, "failed_writes", "", "≤ 0")
     return table

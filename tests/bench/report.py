@@ -55,7 +55,7 @@ def figure_table(figures: list[Figure], value: str = "Caucus", baseline: str = "
 def conditions(run: dict[str, Any], settings: Sequence[str] = ()) -> str:
     """The sentences that precede a generated table."""
     versions = ", ".join(f"{name} {version}" for name, version in run["versions"].items())
-    changed = f" The nodes ran with `{'`, `'.join(settings)}`." if settings else ""
+    changed = f"\nThe nodes ran with `{'`, `'.join(settings)}`." if settings else ""
     return (f"The run of {run['date']} used {versions}. Servers and clients shared {run['cores']} cores,\n"
             f"{run['memory_gib']} GiB of memory and one disk, on which a synced 4 KiB write takes "
             f"{run['sync_ms_p50']:.2f} ms at the median.{changed}")
@@ -132,12 +132,12 @@ def section(run: dict[str, Any], results: Results, rows: list[Row]) -> str:
 | versions | {versions}, on {run["date"]} |
 | machine | {run["cores"]} cores and {run["memory_gib"]} GiB of memory for the servers and the load generator together |
 | disk | a synced 4 KiB write takes {run["sync_ms_p50"]:.2f} ms at the median, {run["sync_ms_p99"]:.2f} ms at p99 |
-| servers | three nodes on loopback, all systems up and under load in turns, each with its default durability |
+| servers | three nodes on loopback, all systems running and loaded in turns, each with its default durability |
 | clients | {run["clients"]} closed loops over {run["keys"]} keys with values of {run["value_bytes"]} bytes by default |
-| connections | one a client over HTTP and for ZooKeeper; {run["grpc_connections"]} for all over gRPC |
+| connections | one per client for HTTP and ZooKeeper; {run["grpc_connections"]} shared by all clients for gRPC |
 | time | {run["duration_s"]} s measured after {run["warmup_s"]} s of warm-up; the median of {run["rounds"]} round(s) |
-| once | leases, memory, groups and profiles |
-| reads | linearizable in etcd and Caucus; in ZooKeeper what the session's server has |"""
+| measured only once | leases, memory, groups and profiles |
+| reads | linearizable in etcd and Caucus; served from the connected server's local state in ZooKeeper |"""
     summary, measurements = markdown(summary_table(rows)), markdown(measured_table(results))
     return f"{BEGIN}\n\n{how}\n\n### Summary\n\n{summary}\n\n### Measurements\n\n{measurements}\n\n{END}"
 

@@ -99,26 +99,26 @@ def scenario_rows(field: Callable[..., float | None]) -> list[Row]:
     """Watchers, waiters and leases, over gRPC."""
     ours, theirs = "caucus-grpc", "etcd-grpc"
     table = []
-    for name, words in (("watchers", "10,000 watchers of as many keys"),
+    for name, words in (("watchers", "10,000 watchers of separate keys"),
                         ("watchers-of-one-key", "10,000 watchers of one key")):
         rate, p99 = (ratio(field(f"{ours}/{name}", *path), field(f"{theirs}/{name}", *path))
                      for path in (("operations_per_s",), ("latency_us", "p99")))
         table.append(Row(f"events to {words}", rate, 2, True, "{:.2f} ×"))
         table.append(Row(f"p99 of events to {words}", p99, 1, False, "{:.2f} ×"))
         memory = field(f"{ours}/{name}", "figures", "rss_bytes_a_watcher")
-        table.append(Row(f"bytes resident for each of {words}", memory, 4096, False, "{:,.0f}"))
+        table.append(Row(f"resident bytes per watcher, with {words}", memory, 4096, False, "{:,.0f}"))
     turns = (field(f"{system}/waiters", "operations_per_s") for system in (ours, theirs))
-    table.append(Row("turns of 1,000 waiters for one lock", ratio(*turns), 1, True, "{:.2f} ×"))
+    table.append(Row("lock handoffs among 1,000 waiters", ratio(*turns), 1, True, "{:.2f} ×"))
 
     def leases(name: str) -> float | None:
         return field(f"{ours}/leases", "figures", name)
 
-    table.append(Row("of 100,000 leases that are kept alive, lost", leases("leases_lost"), 0, False, "{:,.0f}"))
+    table.append(Row("leases lost while 100,000 are kept alive", leases("leases_lost"), 0, False, "{:,.0f}"))
     memory = ratio(leases("rss_bytes_a_lease"), NODES)
-    table.append(Row("bytes resident for each lease, a node", memory, 1024, False, "{:,.0f}"))
-    table.append(Row("10,000 leases that end at once: s late", leases("ended_late_s"), 3, False, "{:.1f}"))
+    table.append(Row("resident bytes per lease and node", memory, 1024, False, "{:,.0f}"))
+    table.append(Row("expiry delay of 10,000 simultaneous leases, in seconds", leases("ended_late_s"), 3, False, "{:.1f}"))
     slower = ratio(leases("write_p99_us_while_ending"), leases("write_p99_us_before"))
-    table.append(Row("p99 of writes meanwhile, to that before", slower, 2, False, "{:.2f} ×"))
+    table.append(Row("p99 of writes during that expiry, relative to before", slower, 2, False, "{:.2f} ×"))
     return table
 
 
@@ -148,17 +148,17 @@ def rows(results: Results) -> list[Row]:
 
     table = protocol_rows(rate, p99) + large_rows(rate, p99)
     table += scenario_rows(field)
-    for name, words in (("at_rest", f"at rest, {MEMORY_GROUPS} groups"), ("full", "with 100,000 keys of 256 B")):
+    for name, words in (("at_rest", f"when idle, {MEMORY_GROUPS} groups"), ("full", "with 100,000 keys of 256 B")):
         sizes = (field(f"{system}/memory", f"rss_bytes_{name}") for system in ("caucus-grpc", "etcd-grpc"))
         table.append(Row(f"memory of a node {words}", ratio(*sizes), 1, False, "{:.2f} ×"))
     ours = "caucus-zookeeper"
-    table.append(times("writes of ZooKeeper's clients, to ZooKeeper", f"{ours}/put", "zookeeper/put", 1.5))
-    table.append(times("their linearizable reads, to its stale ones", f"{ours}/get", "zookeeper/get", 1))
-    table.append(times("locks by their recipe, to ZooKeeper", f"{ours}/lock", "zookeeper/lock", 1.5))
-    table.append(times("linearizable gets to ZooKeeper's stale reads", "caucus/get", "zookeeper/get", 1))
-    table.append(times("locks to ZooKeeper's recipe", "caucus/lock", "zookeeper/lock", 4))
+    table.append(times("ZooKeeper protocol: writes, relative to ZooKeeper", f"{ours}/put", "zookeeper/put", 1.5))
+    table.append(times("ZooKeeper protocol: reads, relative to ZooKeeper's local reads", f"{ours}/get", "zookeeper/get", 1))
+    table.append(times("ZooKeeper protocol: lock recipe, relative to ZooKeeper", f"{ours}/lock", "zookeeper/lock", 1.5))
+    table.append(times("HTTP gets, relative to ZooKeeper's local reads", "caucus/get", "zookeeper/get", 1))
+    table.append(times("HTTP locks, relative to ZooKeeper's lock recipe", "caucus/lock", "zookeeper/lock", 4))
     table.append(Row("keys/s in batches of 100", rate("caucus/batch"), 60_000, True, "{:,.0f}"))
-    table.append(Row("messages/s published, 100 together", rate("caucus/publish"), 50_000, True, "{:,.0f}"))
+    table.append(Row("messages/s published in batches of 100", rate("caucus/publish"), 50_000, True, "{:,.0f}"))
     return table + group_rows(field)
 
 
@@ -176,7 +176,7 @@ def group_rows(field: Callable[..., float | None]) -> list[Row]:
     resident = ratio(field(idle, "rss_bytes_a_node"), MEBIBYTE)
     return [
         Row(f"{MANY_GROUPS} idle groups, {NODES} nodes: % of a core", field(idle, "cpu_percent"), 5, False, "{:.1f}"),
-        Row(f"{MANY_GROUPS} idle groups: MiB of a node", resident, 250, False, "{:.0f}"),
-        Row(f"CPU a put, {MANY_GROUPS} groups to {FEW_GROUPS}, 16 clients a group", busy, 1.15, False, "{:.2f} ×"),
+        Row(f"{MANY_GROUPS} idle groups: MiB per node", resident, 250, False, "{:.0f}"),
+        Row(f"CPU per put, {MANY_GROUPS} groups vs. {FEW_GROUPS}, 16 clients per group", busy, 1.15, False, "{:.2f} ×"),
         Row("an idle replica: % of a core", ratio(a_replica("cpu_percent"), NODES), 0.01, False, "{:.3f}"),
         Row("an idle replica: MiB", ratio(a_replica("rss_bytes_a_node"), MEBIBYTE), 2, False, "{:.2f}")]

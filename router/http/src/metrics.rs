@@ -10,9 +10,9 @@ use crate::route::{ROUTES, Route};
 
 caucus_metrics::table! {
     /// HTTP requests answered, by route, method and status code
-    pub HTTP_REQUESTS_TOTAL = describe_counter "caucus_http_requests_total" in Count by "route" "method" "code";
+    pub(crate) HTTP_REQUESTS_TOTAL = describe_counter "caucus_http_requests_total" in Count by "route" "method" "code";
     /// Time from a request's head to its answer
-    pub HTTP_REQUEST_DURATION_SECONDS = describe_histogram "caucus_http_request_duration_seconds" in Seconds by "route" "method";
+    pub(crate) HTTP_REQUEST_DURATION_SECONDS = describe_histogram "caucus_http_request_duration_seconds" in Seconds by "route" "method";
 }
 
 const METHODS: [&str; 6] = ["GET", "PUT", "POST", "DELETE", "HEAD", "other"];
