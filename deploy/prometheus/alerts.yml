@@ -1,4 +1,4 @@
-# Each alert has a runbook entry in docs/monitoring.md.
+# Each alert has a runbook entry in docs/operate/monitoring.md.
 groups:
   - name: caucus-alerts
     rules:
@@ -9,7 +9,7 @@ groups:
           severity: critical
         annotations:
           summary: "The cluster is unavailable: some requests are failing"
-          runbook_url: docs/monitoring.md#caucusclusterunavailable
+          runbook_url: docs/operate/monitoring.md#caucusclusterunavailable
       - alert: CaucusClusterDegraded
         expr: max by (job) (caucus_cluster_status{job="caucus",status="degraded"}) == 1
         for: 10m
@@ -17,7 +17,7 @@ groups:
           severity: warning
         annotations:
           summary: "The cluster has been degraded for ten minutes"
-          runbook_url: docs/monitoring.md#caucusclusterdegraded
+          runbook_url: docs/operate/monitoring.md#caucusclusterdegraded
       - alert: CaucusDiskFull
         expr: max by (job) (caucus_cluster_problems{job="caucus",kind="disk_full"}) == 1
         for: 1m
@@ -25,7 +25,7 @@ groups:
           severity: critical
         annotations:
           summary: "The disk of a node is full"
-          runbook_url: docs/monitoring.md#caucusdiskfull
+          runbook_url: docs/operate/monitoring.md#caucusdiskfull
       - alert: CaucusStoreCorrupt
         expr: max by (job) (caucus_cluster_problems{job="caucus",kind="corruption"}) == 1
         for: 1m
@@ -33,7 +33,7 @@ groups:
           severity: critical
         annotations:
           summary: "The store of a node is corrupt"
-          runbook_url: docs/monitoring.md#caucusstorecorrupt
+          runbook_url: docs/operate/monitoring.md#caucusstorecorrupt
       - alert: CaucusBackupFails
         expr: max by (job) (caucus_cluster_problems{job="caucus",kind="backup_failing"}) == 1
         for: 10m
@@ -41,7 +41,7 @@ groups:
           severity: warning
         annotations:
           summary: "Scheduled backups are failing"
-          runbook_url: docs/monitoring.md#caucusbackupfails
+          runbook_url: docs/operate/monitoring.md#caucusbackupfails
       - alert: CaucusNodeDown
         expr: up{job="caucus"} == 0
         for: 30s
@@ -50,7 +50,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} is unreachable"
           description: "A group of three replicas tolerates one failed node; a second failure loses its quorum."
-          runbook_url: docs/monitoring.md#caucusnodedown
+          runbook_url: docs/operate/monitoring.md#caucusnodedown
       - alert: CaucusGroupWithoutLeader
         expr: etcd_server_has_leader{job="caucus"} == 0
         for: 30s
@@ -59,7 +59,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} has no leader for one of its groups"
           description: "Requests for the keys of that group fail."
-          runbook_url: docs/monitoring.md#caucusgroupwithoutleader
+          runbook_url: docs/operate/monitoring.md#caucusgroupwithoutleader
       - alert: CaucusReplicaStopped
         expr: caucus_raft_stopped_replicas{job="caucus"} + caucus_raft_doubted_replicas{job="caucus"} > 0
         for: 1m
@@ -68,7 +68,7 @@ groups:
         annotations:
           summary: "Replicas on node {{ $labels.instance }} have stopped"
           description: "The replicas detected corrupt data. The other replicas continue to serve requests."
-          runbook_url: docs/monitoring.md#caucusreplicastopped
+          runbook_url: docs/operate/monitoring.md#caucusreplicastopped
       - alert: CaucusRequestsFail
         expr: job:caucus_failed_requests:ratio_rate5m > 0.01
         for: 5m
@@ -77,7 +77,7 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of all requests are failing"
           description: "Server errors of the HTTP API, etcd's API and ZooKeeper's protocol."
-          runbook_url: docs/monitoring.md#caucusrequestsfail
+          runbook_url: docs/operate/monitoring.md#caucusrequestsfail
       - alert: CaucusSlowRequests
         expr: job:caucus_request_duration_seconds:p99_rate5m > 0.5
         for: 10m
@@ -85,7 +85,7 @@ groups:
           severity: warning
         annotations:
           summary: "The p99 request latency is {{ $value | humanizeDuration }}"
-          runbook_url: docs/monitoring.md#caucusslowrequests
+          runbook_url: docs/operate/monitoring.md#caucusslowrequests
       - alert: CaucusSlowDisk
         expr: instance:caucus_raft_log_sync_seconds:p99_rate5m > 0.25
         for: 10m
@@ -94,7 +94,7 @@ groups:
         annotations:
           summary: "The disk of node {{ $labels.instance }} takes {{ $value | humanizeDuration }} to sync"
           description: "Groups remain available and commit at the speed of the second fastest of their three disks."
-          runbook_url: docs/monitoring.md#caucusslowdisk
+          runbook_url: docs/operate/monitoring.md#caucusslowdisk
       - alert: CaucusDiskFillsUp
         expr: predict_linear(caucus_engine_free_bytes{job="caucus"}[1h], 4 * 3600) < 0
         for: 10m
@@ -102,7 +102,7 @@ groups:
           severity: warning
         annotations:
           summary: "The disk of node {{ $labels.instance }} will be full within four hours"
-          runbook_url: docs/monitoring.md#caucusdiskfillsup
+          runbook_url: docs/operate/monitoring.md#caucusdiskfillsup
       - alert: CaucusHistoryLarge
         expr: >-
           caucus_engine_history_bytes{job="caucus"} >= 128 * 1024 * 1024 and (
@@ -113,7 +113,7 @@ groups:
           severity: warning
         annotations:
           summary: "History takes {{ $value | humanize1024 }}B on node {{ $labels.instance }}"
-          runbook_url: docs/monitoring.md#caucushistorylarge
+          runbook_url: docs/operate/monitoring.md#caucushistorylarge
       - alert: CaucusWritesHeldUp
         expr: caucus_engine_stopped_writes{job="caucus"} > 0
         for: 1m
@@ -122,7 +122,7 @@ groups:
         annotations:
           summary: "Writes on node {{ $labels.instance }} are stalled"
           description: "The disk cannot keep up with the write rate."
-          runbook_url: docs/monitoring.md#caucuswritesheldup
+          runbook_url: docs/operate/monitoring.md#caucuswritesheldup
       - alert: CaucusLeadersChange
         expr: increase(caucus_raft_leader_changes_total{job="caucus"}[10m]) > 5 * caucus_raft_replicas{job="caucus"}
         for: 5m
@@ -130,7 +130,7 @@ groups:
           severity: warning
         annotations:
           summary: "Groups on node {{ $labels.instance }} change leaders frequently"
-          runbook_url: docs/monitoring.md#caucusleaderschange
+          runbook_url: docs/operate/monitoring.md#caucusleaderschange
       - alert: CaucusReplicasMissing
         expr: max by (job) (caucus_placement_changing_groups{job="caucus"}) > 0
         for: 1h
@@ -138,7 +138,7 @@ groups:
           severity: warning
         annotations:
           summary: "Membership changes have been in progress for an hour"
-          runbook_url: docs/monitoring.md#caucusreplicasmissing
+          runbook_url: docs/operate/monitoring.md#caucusreplicasmissing
       - alert: CaucusClocksDiffer
         expr: >-
           max by (job) (caucus_node_time_seconds{job="caucus"} - timestamp(caucus_node_time_seconds{job="caucus"}))
@@ -149,7 +149,7 @@ groups:
         annotations:
           summary: "The clocks of two nodes are {{ $value | humanizeDuration }} apart"
           description: "Age-based retention of history and of topic messages depends on the clocks."
-          runbook_url: docs/monitoring.md#caucusclocksdiffer
+          runbook_url: docs/operate/monitoring.md#caucusclocksdiffer
       - alert: CaucusFewFileDescriptors
         expr: process_open_fds{job="caucus"} > 0.8 * process_max_fds{job="caucus"}
         for: 10m
@@ -158,7 +158,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} has few file descriptors left"
           description: "A node without free file descriptors cannot accept connections."
-          runbook_url: docs/monitoring.md#caucusfewfiledescriptors
+          runbook_url: docs/operate/monitoring.md#caucusfewfiledescriptors
       - alert: CaucusBackupIsLate
         expr: time() - max by (job) (caucus_backup_success_time_seconds{job="caucus"} > 0) > on (job) 3 * max by (job) (caucus_backup_interval_seconds{job="caucus"})
         for: 5m
@@ -166,7 +166,7 @@ groups:
           severity: warning
         annotations:
           summary: "The last backup is {{ $value | humanizeDuration }} old"
-          runbook_url: docs/monitoring.md#caucusbackupislate
+          runbook_url: docs/operate/monitoring.md#caucusbackupislate
       - alert: CaucusCertificateExpires
         expr: caucus_tls_certificate_expires_seconds{job="caucus"} - time() < 14 * 86400
         for: 10m
@@ -175,4 +175,4 @@ groups:
         annotations:
           summary: "The certificate of the {{ $labels.port }} port of node {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: "Connections to that port will fail once the certificate has expired."
-          runbook_url: docs/monitoring.md#caucuscertificateexpires
+          runbook_url: docs/operate/monitoring.md#caucuscertificateexpires

@@ -21,7 +21,7 @@ tests:
             exp_annotations:
               summary: "Node a:1 is unreachable"
               description: "A group of three replicas tolerates one failed node; a second failure loses its quorum."
-              runbook_url: docs/monitoring.md#caucusnodedown
+              runbook_url: docs/operate/monitoring.md#caucusnodedown
   - interval: 15s
     input_series:
       - series: 'up{job="caucus",instance="a:1"}'
@@ -45,7 +45,7 @@ tests:
             exp_annotations:
               summary: "Node a:1 has no leader for one of its groups"
               description: "Requests for the keys of that group fail."
-              runbook_url: docs/monitoring.md#caucusgroupwithoutleader
+              runbook_url: docs/operate/monitoring.md#caucusgroupwithoutleader
   - interval: 15s
     input_series:
       - series: 'etcd_server_has_leader{job="caucus",instance="a:1"}'
@@ -71,7 +71,7 @@ tests:
             exp_annotations:
               summary: "Replicas on node a:1 have stopped"
               description: "The replicas detected corrupt data. The other replicas continue to serve requests."
-              runbook_url: docs/monitoring.md#caucusreplicastopped
+              runbook_url: docs/operate/monitoring.md#caucusreplicastopped
   - interval: 15s
     input_series:
       - series: 'caucus_raft_stopped_replicas{job="caucus",instance="a:1"}'
@@ -98,7 +98,7 @@ tests:
             exp_annotations:
               summary: "4.762% of all requests are failing"
               description: "Server errors of the HTTP API, etcd's API and ZooKeeper's protocol."
-              runbook_url: docs/monitoring.md#caucusrequestsfail
+              runbook_url: docs/operate/monitoring.md#caucusrequestsfail
   - interval: 15s
     input_series:
       - series: 'caucus_http_requests_total{job="caucus",instance="a:1",code="200"}'
@@ -126,7 +126,7 @@ tests:
               job: caucus
             exp_annotations:
               summary: "The p99 request latency is 910ms"
-              runbook_url: docs/monitoring.md#caucusslowrequests
+              runbook_url: docs/operate/monitoring.md#caucusslowrequests
   - interval: 15s
     input_series:
       - series: 'caucus_http_request_duration_seconds_bucket{job="caucus",instance="a:1",route="/v1/kv",le="0.1"}'
@@ -158,7 +158,7 @@ tests:
             exp_annotations:
               summary: "The disk of node a:1 takes 910ms to sync"
               description: "Groups remain available and commit at the speed of the second fastest of their three disks."
-              runbook_url: docs/monitoring.md#caucusslowdisk
+              runbook_url: docs/operate/monitoring.md#caucusslowdisk
   - interval: 15s
     input_series:
       - series: 'caucus_raft_log_sync_seconds_bucket{job="caucus",instance="a:1",le="0.1"}'
@@ -185,7 +185,7 @@ tests:
               instance: a:1
             exp_annotations:
               summary: "The disk of node a:1 will be full within four hours"
-              runbook_url: docs/monitoring.md#caucusdiskfillsup
+              runbook_url: docs/operate/monitoring.md#caucusdiskfillsup
   - interval: 15s
     input_series:
       - series: 'caucus_engine_free_bytes{job="caucus",instance="a:1"}'
@@ -237,14 +237,14 @@ tests:
               instance: a:1
             exp_annotations:
               summary: "History takes 1GiB on node a:1"
-              runbook_url: docs/monitoring.md#caucushistorylarge
+              runbook_url: docs/operate/monitoring.md#caucushistorylarge
           - exp_labels:
               severity: warning
               job: caucus
               instance: b:1
             exp_annotations:
               summary: "History takes 1GiB on node b:1"
-              runbook_url: docs/monitoring.md#caucushistorylarge
+              runbook_url: docs/operate/monitoring.md#caucushistorylarge
   - interval: 15s
     input_series:
       - series: 'caucus_engine_stopped_writes{job="caucus",instance="a:1"}'
@@ -260,7 +260,7 @@ tests:
             exp_annotations:
               summary: "Writes on node a:1 are stalled"
               description: "The disk cannot keep up with the write rate."
-              runbook_url: docs/monitoring.md#caucuswritesheldup
+              runbook_url: docs/operate/monitoring.md#caucuswritesheldup
   - interval: 15s
     input_series:
       - series: 'caucus_engine_stopped_writes{job="caucus",instance="a:1"}'
@@ -285,7 +285,7 @@ tests:
               instance: a:1
             exp_annotations:
               summary: "Groups on node a:1 change leaders frequently"
-              runbook_url: docs/monitoring.md#caucusleaderschange
+              runbook_url: docs/operate/monitoring.md#caucusleaderschange
   - interval: 15s
     input_series:
       - series: 'caucus_raft_leader_changes_total{job="caucus",instance="a:1"}'
@@ -309,7 +309,7 @@ tests:
               job: caucus
             exp_annotations:
               summary: "Membership changes have been in progress for an hour"
-              runbook_url: docs/monitoring.md#caucusreplicasmissing
+              runbook_url: docs/operate/monitoring.md#caucusreplicasmissing
   - interval: 15s
     input_series:
       - series: 'caucus_placement_changing_groups{job="caucus",instance="a:1"}'
@@ -335,7 +335,7 @@ tests:
             exp_annotations:
               summary: "Node a:1 has few file descriptors left"
               description: "A node without free file descriptors cannot accept connections."
-              runbook_url: docs/monitoring.md#caucusfewfiledescriptors
+              runbook_url: docs/operate/monitoring.md#caucusfewfiledescriptors
   - interval: 15s
     input_series:
       - series: 'process_open_fds{job="caucus",instance="a:1"}'
@@ -362,7 +362,7 @@ tests:
             exp_annotations:
               summary: "The clocks of two nodes are 1m 0s apart"
               description: "Age-based retention of history and of topic messages depends on the clocks."
-              runbook_url: docs/monitoring.md#caucusclocksdiffer
+              runbook_url: docs/operate/monitoring.md#caucusclocksdiffer
   - interval: 15s
     input_series:
       - series: 'caucus_node_time_seconds{job="caucus",instance="a:1"}'
@@ -389,7 +389,7 @@ tests:
             exp_annotations:
               summary: "The certificate of the client port of node a:1 expires in 10d 0h 0m 0s"
               description: "Connections to that port will fail once the certificate has expired."
-              runbook_url: docs/monitoring.md#caucuscertificateexpires
+              runbook_url: docs/operate/monitoring.md#caucuscertificateexpires
   - interval: 15s
     input_series:
       - series: 'caucus_tls_certificate_expires_seconds{job="caucus",instance="a:1",port="client"}'
@@ -415,7 +415,7 @@ tests:
               job: caucus
             exp_annotations:
               summary: "The last backup is 29m 59s old"
-              runbook_url: docs/monitoring.md#caucusbackupislate
+              runbook_url: docs/operate/monitoring.md#caucusbackupislate
   - interval: 15s
     input_series:
       - series: 'caucus_backup_success_time_seconds{job="caucus",instance="a:1"}'
@@ -442,7 +442,7 @@ tests:
               job: caucus
             exp_annotations:
               summary: "The cluster is unavailable: some requests are failing"
-              runbook_url: docs/monitoring.md#caucusclusterunavailable
+              runbook_url: docs/operate/monitoring.md#caucusclusterunavailable
   - interval: 15s
     input_series:
       - series: 'caucus_cluster_status{job="caucus",status="degraded",instance="a:1"}'
@@ -459,7 +459,7 @@ tests:
               job: caucus
             exp_annotations:
               summary: "The cluster has been degraded for ten minutes"
-              runbook_url: docs/monitoring.md#caucusclusterdegraded
+              runbook_url: docs/operate/monitoring.md#caucusclusterdegraded
   - interval: 15s
     input_series:
       - series: 'caucus_cluster_problems{job="caucus",kind="disk_full",instance="a:1"}'
@@ -476,7 +476,7 @@ tests:
               job: caucus
             exp_annotations:
               summary: "The disk of a node is full"
-              runbook_url: docs/monitoring.md#caucusdiskfull
+              runbook_url: docs/operate/monitoring.md#caucusdiskfull
   - interval: 15s
     input_series:
       - series: 'caucus_cluster_problems{job="caucus",kind="corruption",instance="a:1"}'
@@ -493,7 +493,7 @@ tests:
               job: caucus
             exp_annotations:
               summary: "The store of a node is corrupt"
-              runbook_url: docs/monitoring.md#caucusstorecorrupt
+              runbook_url: docs/operate/monitoring.md#caucusstorecorrupt
   - interval: 15s
     input_series:
       - series: 'caucus_cluster_problems{job="caucus",kind="backup_failing",instance="a:1"}'
@@ -510,7 +510,7 @@ tests:
               job: caucus
             exp_annotations:
               summary: "Scheduled backups are failing"
-              runbook_url: docs/monitoring.md#caucusbackupfails
+              runbook_url: docs/operate/monitoring.md#caucusbackupfails
   # gRPC fails with HTTP status 200.
   - interval: 15s
     input_series:
@@ -530,7 +530,7 @@ tests:
             exp_annotations:
               summary: "10% of all requests are failing"
               description: "Server errors of the HTTP API, etcd's API and ZooKeeper's protocol."
-              runbook_url: docs/monitoring.md#caucusrequestsfail
+              runbook_url: docs/operate/monitoring.md#caucusrequestsfail
   # A failed ZooKeeper request appears as a lost connection.
   - interval: 15s
     input_series:
@@ -548,7 +548,7 @@ tests:
             exp_annotations:
               summary: "10% of all requests are failing"
               description: "Server errors of the HTTP API, etcd's API and ZooKeeper's protocol."
-              runbook_url: docs/monitoring.md#caucusrequestsfail
+              runbook_url: docs/operate/monitoring.md#caucusrequestsfail
   # A missing znode, an abandoned wait and a failed probe are not server errors.
   - interval: 15s
     input_series:
@@ -580,7 +580,7 @@ tests:
               job: caucus
             exp_annotations:
               summary: "The p99 request latency is 910ms"
-              runbook_url: docs/monitoring.md#caucusslowrequests
+              runbook_url: docs/operate/monitoring.md#caucusslowrequests
   # Slow ZooKeeper requests.
   - interval: 15s
     input_series:
@@ -599,7 +599,7 @@ tests:
               job: caucus
             exp_annotations:
               summary: "The p99 request latency is 910ms"
-              runbook_url: docs/monitoring.md#caucusslowrequests
+              runbook_url: docs/operate/monitoring.md#caucusslowrequests
   # Waiting for a lock is not slow.
   - interval: 15s
     input_series:

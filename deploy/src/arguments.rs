@@ -1,11 +1,11 @@
-//! Options that may stand before the verb as well as behind it.
+//! Options that may appear before or after the subcommand.
 //!
-//! `caucus --endpoints URL kv get KEY` is read as `caucus kv get --endpoints URL KEY`. So each command has the options
-//! that it knows and no others, wherever they stand.
+//! `caucus --endpoints URL kv get KEY` is parsed as `caucus kv get --endpoints URL KEY`. Each command therefore accepts
+//! only its own options, in either position.
 
 use std::ffi::OsString;
 
-/// All that reach a cluster have them.
+/// The options that all client commands share.
 const LONG: [&str; 8] = [
     "--endpoints",
     "--timeout",
@@ -18,7 +18,7 @@ const LONG: [&str; 8] = [
 ];
 const SHORT: &str = "-o";
 
-/// A command line with the options before the verb moved behind it.
+/// Returns the command line with the options that precede the subcommand moved after it.
 pub(crate) fn arranged(
     root: &clap::Command,
     words: impl IntoIterator<Item = OsString>,
@@ -39,7 +39,7 @@ pub(crate) fn arranged(
             break;
         }
     }
-    // Without a verb they are nobody's, and the verb is what is asked for.
+    // Without a leaf subcommand the options are dropped, so that clap reports the missing subcommand.
     if !command.has_subcommands() {
         verbs.extend(moved);
     }
@@ -47,7 +47,7 @@ pub(crate) fn arranged(
     verbs
 }
 
-/// The number of words that an option takes with its value, if it is one of those.
+/// Returns the number of arguments that a shared option occupies with its value, or `None` for any other argument.
 fn option(word: &str) -> Option<usize> {
     if LONG.contains(&word) || word == SHORT {
         return Some(2);
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn options_go_behind_the_verb() {
+    fn options_are_moved_after_the_subcommand() {
         for (typed, read) in [
             (
                 "caucus --endpoints a kv get k",

@@ -1,4 +1,4 @@
-//! The command line: every command. Its options stand beside what it does.
+//! The top-level command line. The options of each command are defined next to its implementation.
 
 use std::path::PathBuf;
 
@@ -13,99 +13,100 @@ use clap::{Parser, Subcommand};
     version,
     about,
     disable_help_subcommand = true,
-    after_help = "Commands that reach a cluster take --endpoints URL,URL (or CAUCUS_ENDPOINTS), --timeout SECONDS and \
-                  -o table|json|yaml, for https --cacert, --cert and --key FILE, and --user NAME:PASSWORD where rights are checked, before the command as well as behind it:\n  \
-                  caucus --endpoints http://10.0.0.1:7400 -o yaml kv list /config/"
+    after_help = "Client commands accept these options before or after the command name: --endpoints URL,URL (or \
+     CAUCUS_ENDPOINTS), --timeout SECONDS and -o table|json|yaml; --cacert, --cert and --key FILE for \
+     https; and --user NAME:PASSWORD if authentication is enabled:\n  caucus --endpoints \
+     http://10.0.0.1:7400 -o yaml kv list /config/"
 )]
 pub(crate) struct Cli {
-    /// What to do.
+    /// The command to run.
     #[command(subcommand)]
     pub(crate) command: Command,
 }
 
-/// What to do.
+/// The top-level commands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Run a node.
     Server(server::Args),
-    /// Run a node that joins a cluster, found through one of its nodes.
+    /// Run a node that joins an existing cluster through a seed node.
     Join(server::JoinArgs),
-    /// Run a whole cluster on this machine, each node in a process of its own.
+    /// Run a local development cluster, with one process per node.
     Dev(dev::Args),
     /// Read and write keys.
     #[command(subcommand)]
     Kv(kv::Command),
-    /// Show changes of keys as they happen.
+    /// Watch keys and print their changes.
     Watch(watch::Args),
     /// Execute a transaction: if, then, else.
     Txn(txn::Args),
     /// Discard history up to a revision or an age.
     Compact(compact::Args),
-    /// Save a cluster, and look after what was saved.
+    /// Create and manage backups.
     #[command(subcommand)]
     Backup(backup::Command),
-    /// Put back what `caucus backup` has saved.
+    /// Restore a backup created by `caucus backup`.
     Restore(backup::RestoreArgs),
-    /// Copy the data of another store.
+    /// Import data from another store.
     #[command(subcommand)]
     Import(caucus_import::Command),
-    /// Show the cluster: its nodes, groups and their leaders; `status`: whether it is healthy.
+    /// Show the cluster's nodes, groups and leaders, or its health with `status`.
     Cluster(cluster::Args),
-    /// Say by the exit code whether nodes are ready: 0 if each of the endpoints is, else 1.
+    /// Check readiness: exit with 0 if all endpoints are ready, and with 1 otherwise.
     #[command(after_help = "Example:\n  until caucus ready; do sleep 1; done")]
     Ready(endpoints::Cluster),
-    /// Say what is wrong with a cluster, and with this machine if a node is on it, and what to do about it.
+    /// Diagnose a cluster, and this machine if it runs a node, and suggest fixes.
     Doctor(doctor::Args),
-    /// Show nodes: their state, replicas and leads.
+    /// Show and manage nodes: their state, replicas and leaders.
     #[command(subcommand)]
     Node(cluster::Node),
-    /// Show data groups: leaders, replicas and how far they are.
+    /// Show and manage data groups: their leaders, replicas and replication progress.
     #[command(subcommand)]
     Group(cluster::Group),
-    /// Show who owns which part of the ring.
+    /// Show and move vnodes, the ranges of the ring that groups own.
     #[command(subcommand)]
     Vnode(cluster::Vnode),
-    /// Show the ring: its shares, or where a key lives.
+    /// Show each group's share of the ring, or locate a key.
     #[command(subcommand)]
     Ring(cluster::Ring),
-    /// Show and change which part of a key decides where it is.
+    /// Show and change routing rules: the part of a key that determines its group.
     #[command(subcommand)]
     Route(cluster::route::Route),
-    /// Show what moves between groups so that each has its share, plan it, pause it, or let it go on.
+    /// Show, plan, pause or resume rebalancing between groups.
     Rebalance(cluster::rebalance::Rebalance),
-    /// Show what is asked for most.
+    /// Show where the request load is highest.
     Top(cluster::rebalance::Top),
-    /// Say whether rights are checked, and have them checked or not.
+    /// Enable, disable or show authentication.
     #[command(subcommand)]
     Auth(access::Auth),
-    /// Show and change users.
+    /// Show and manage users.
     #[command(subcommand)]
     User(access::User),
-    /// Show and change roles: what their users may do.
+    /// Show and manage roles and their permissions.
     #[command(subcommand)]
     Role(access::Role),
-    /// Show and change how much there may be below a prefix.
+    /// Show and manage quotas on key prefixes.
     #[command(subcommand)]
     Quota(access::Quota),
-    /// Publish and read configuration; explain and check that of a server.
+    /// Publish and read application configuration; print or check a server's configuration.
     #[command(subcommand)]
     Config(Config),
     #[command(flatten)]
     Recipe(recipes::Command),
-    /// Make certificates for a laboratory.
+    /// Generate certificates for development and testing.
     Cert(cert::Args),
-    /// Put load on a cluster and report throughput and latency.
+    /// Benchmark a cluster and report throughput and latency.
     Bench(Box<caucus_bench::Args>),
     /// Print a completion script.
     #[command(after_help = "Example:\n  source <(caucus completions bash)")]
     Completions {
-        /// The shell that reads it.
+        /// The shell to generate the script for.
         shell: clap_complete::Shell,
     },
     /// Write the man pages.
     #[command(hide = true)]
     Man {
-        /// The directory that they go to.
+        /// The output directory.
         dir: PathBuf,
     },
 }

@@ -31,10 +31,10 @@ use cli::{Cli, Command, Config};
 
 const _: () = assert!(
     cfg!(feature = "planted") || !caucus_planted::COMPILED_IN,
-    "bugs are planted in a binary that is to be shipped: build it apart from what enables them"
+    "planted bugs are compiled into a release binary: build it separately from the crates that enable them"
 );
 
-/// Requests are many small allocations on several threads, which the system's allocator is slow at.
+/// Requests cause many small allocations on several threads, for which the system allocator is slow.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -52,7 +52,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// A binary with bugs and places to fail at does nothing without one that is named.
+/// Checks that a planted bug or a fail point is selected. A test binary refuses to run without one.
 #[cfg(feature = "planted")]
 fn is_fit() -> Result<(), Fatal> {
     use caucus_planted::{POINTS_VARIABLE, VARIABLE};
@@ -60,7 +60,7 @@ fn is_fit() -> Result<(), Fatal> {
         Ok(Some(_)) => return Ok(()),
         Ok(None) if std::env::var_os(POINTS_VARIABLE).is_some() => return Ok(()),
         Ok(None) => {
-            format!("this binary is for tests: {VARIABLE} or {POINTS_VARIABLE} says what fails")
+            format!("this is a test binary: set {VARIABLE} or {POINTS_VARIABLE} to select a fault")
         }
         Err(why) => why,
     };

@@ -1,4 +1,4 @@
-//! What shells and `man` know of the command line.
+//! Shell completions and man pages.
 
 use std::fs;
 use std::path::Path;
@@ -16,7 +16,7 @@ pub(crate) fn completions(shell: clap_complete::Shell) -> Result<(), Fatal> {
     print_bytes(&script)
 }
 
-/// Writes a page for each command.
+/// Writes a man page for each command.
 pub(crate) fn pages(dir: &Path) -> Result<(), Fatal> {
     let written =
         fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(Cli::command(), dir));
@@ -30,7 +30,7 @@ mod tests {
     use super::*;
     use crate::arguments::arranged;
 
-    /// The words of an example up to a pipe, a redirection or a remark behind it, as a shell takes them.
+    /// Splits an example into arguments as a shell would, up to a pipe, a redirection or a trailing remark.
     fn words(line: &str) -> Vec<OsString> {
         let (mut words, mut word, mut quote) = (Vec::new(), String::new(), None);
         for c in line.split("   ").next().unwrap_or_default().chars() {
@@ -47,7 +47,8 @@ mod tests {
         words.map(OsString::from).collect()
     }
 
-    /// Examples stand behind the options, each on a line of its own, further in than the text.
+    /// Parses the examples of a command and its subcommands. Each example is an indented line in the text after the
+    /// options.
     fn check(command: &clap::Command, checked: &mut usize) {
         let text = command.get_after_help().map(ToString::to_string);
         for line in text.unwrap_or_default().lines() {
@@ -67,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn examples_can_be_typed() {
+    fn help_examples_parse() {
         let mut checked = 0;
         check(&Cli::command(), &mut checked);
         assert!(checked > 40, "{checked}");

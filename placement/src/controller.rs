@@ -1,8 +1,8 @@
-//! The controller: carries out what is to be done to the cluster, on the placement leader.
+//! The controller, which drives cluster changes on the placement leader.
 //!
-//! Each step confirms leadership, reads the catalog anew, decides one command and proposes it in the
-//! confirmed term. So it may stop and go on anywhere, and two controllers do no harm: the catalog
-//! refuses what doesn't fit it any more. It looks again when the catalog or the leadership changes, and every second.
+//! Each step confirms leadership, rereads the catalog, chooses one command and proposes it in the confirmed term. The
+//! controller can therefore stop and resume at any point, and concurrent controllers are harmless, because the catalog
+//! rejects stale commands. A step runs when the catalog or the leadership changes, and once per second.
 
 mod takeover;
 
@@ -22,9 +22,9 @@ use crate::propose::{Unproposed, propose};
 use crate::reports::{Health, Reports};
 use crate::view::CatalogView;
 
-/// Nodes fall silent without a change of the catalog, and a step that failed is tried again.
+/// The polling interval. Nodes can stop reporting without a catalog change, and failed steps need a retry.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// A cluster that runs a new release for so long isn't going back to the one before.
+/// After running a new release for this long, a cluster is not expected to be downgraded.
 const RAISE_LEVEL_AFTER: Duration = Duration::from_secs(24 * 3600);
 
 pub(crate) struct Controller {
@@ -36,18 +36,18 @@ pub(crate) struct Controller {
     paused: watch::Receiver<bool>,
 }
 
-/// The beginning of the cluster, as this replica would have it.
+/// The settings with which this replica would initialize the cluster.
 pub(crate) struct Beginning {
     pub(crate) cluster_id: ClusterId,
     pub(crate) voters: Vec<Voter>,
     pub(crate) bootstrap: Bootstrap,
 }
 
-/// The end of a step.
+/// The result of a controller step.
 enum Stepped {
-    /// The catalog has changed: look again.
+    /// The catalog changed, so the next step runs immediately.
     Done,
-    /// There is nothing to do now, or it failed: look again after a while.
+    /// The step had nothing to do or failed, so the next step runs after a delay.
     Idle,
 }
 
@@ -74,7 +74,7 @@ impl Controller {
     pub(crate) async fn run(mut self, shutdown: CancellationToken) {
         tokio::select! {
             () = shutdown.cancelled() => {}
-            // The replica has ended.
+            // The replica has stopped.
             Err(_) = self.steps() => {}
         }
     }
@@ -86,7 +86,7 @@ impl Controller {
         loop {
             self.paused.wait_for(|paused| !paused).await?;
             leadership.wait_for(|leadership| leadership.here).await?;
-            // What changes from here on is seen after the step.
+            // Any change from here on triggers another step.
             map.mark_unchanged();
             let stepped = self.step().await;
             let retry = async {
@@ -106,35 +106,35 @@ impl Controller {
     }
 
     async fn step(&self) -> Stepped {
-        // A look costs nothing, a confirmation asks the others.
+        // Check locally first, because confirming leadership costs a quorum round.
         if self.next(self.group.leadership().term).is_none() {
             return Stepped::Idle;
         }
         let Confirmed { term, .. } = match self.group.confirm().await {
             Ok(confirmed) => confirmed,
             Err(error) => {
-                tracing::debug!(%error, "the controller waits");
+                tracing::debug!(%error, "controller could not confirm leadership");
                 return Stepped::Idle;
             }
         };
         let Some(command) = self.next(term) else {
             return Stepped::Idle;
         };
-        // Asked after the catalog was read: nothing that happened after a pause leads to a step.
+        // Checked after reading the catalog, so that no event after a pause can trigger a step.
         if *self.paused.borrow() {
             return Stepped::Idle;
         }
         match propose(&self.group, term, &command).await {
             Ok(answer) => {
-                tracing::info!(?answer, "the controller made a step");
+                tracing::info!(?answer, "controller step applied");
                 Stepped::Done
             }
             Err(Unproposed::Refused(refusal)) => {
-                tracing::warn!(%refusal, "the catalog refused a step of the controller");
+                tracing::warn!(%refusal, "the catalog rejected a controller step");
                 Stepped::Idle
             }
             Err(error @ (Unproposed::NotLeader { .. } | Unproposed::Unknown(_))) => {
-                tracing::debug!(?error, "a step of the controller is tried again");
+                tracing::debug!(?error, "controller step failed; retrying");
                 Stepped::Idle
             }
         }
@@ -147,7 +147,7 @@ impl Controller {
     }
 }
 
-/// The next thing to do, if there is one.
+/// Returns the next command to propose, if any.
 pub(crate) fn decide(
     catalog: &Catalog,
     health: &Health,
@@ -167,7 +167,7 @@ pub(crate) fn decide(
         .map(|record| health.levels.get(&record.node.id));
     let level = levels.map(|level| level.map_or(0, |level| *level)).min();
     let level = level.map_or(0, |level| level.min(FormatLevel::LATEST.number()));
-    // A new cluster has no release to go back to.
+    // A new cluster has no earlier release to downgrade to.
     let is_settled = health.led_for >= RAISE_LEVEL_AFTER;
     if level > catalog.under_way().level && (is_settled || enough && !has_groups) {
         return Some(Command::RaiseLevel(level));
@@ -185,12 +185,13 @@ pub(crate) fn decide(
             .or_else(even)
             .or_else(|| planner::rebalance(catalog, limits, &health.weights, health.is_due));
     }
-    // A node is in the catalog before it is known what it can do; once there are groups, the cluster keeps its level for a day.
+    // A node is registered before it reports its format level. Wait for the reports, because once groups exist the
+    // cluster keeps its level for a day.
     let are_known = usable.iter().all(|node| health.levels.contains_key(node));
     if !enough || !are_known {
         return None;
     }
-    // Unplannable means that there is no node: the next one changes the catalog.
+    // Planning fails only if there is no node. The next registration changes the catalog and triggers a retry.
     let plan = planner::initial(catalog, usable).ok()?;
     plan.steps.first().map(planner::Step::command)
 }

@@ -1,69 +1,69 @@
-//! The oracle's memory, and the only place where revisions are made.
+//! The oracle's in-memory state, and the only source of revisions.
 //!
 //! ```text
-//!   confirmed(term) ─▶ memory (term, last, limit)        last = limit = applied ceiling, once a term
+//!   confirmed(term) ─▶ memory (term, last, limit)        last = limit = applied ceiling, once per term
 //!                        │ grant(count) ─▶ last+1 ..= last+count, while that is within limit
 //!                        └ raise() ─▶ proposed in this term ─▶ applied here ─▶ raised(): limit rises
 //! ```
 //!
-//! Why no revision is granted twice: a grant is within a limit that was in the log before, proposed by
-//! the term that grants; a later term begins at the ceiling with all that in it; and one term's grants
-//! rise. Nothing but `confirmed` reads the ceiling, and only for a term that has no memory yet: a
-//! leader that was deposed and elected again in between has the ceiling of another in its state.
+//! No revision is granted twice, for three reasons. Every grant is within a limit that the granting term has already
+//! committed to the log. A later term starts at a ceiling that covers all those limits. Grants within a term increase.
+//!
+//! Only `confirmed` reads the ceiling, and only for a term that has no state yet, because a leader that was deposed and
+//! re-elected in the meantime has applied another leader's ceiling.
 
 use caucus_planted as planted;
 
 use crate::view::Applied;
 
-/// The revision of a store to which nothing was written yet, as in etcd: the first write makes the next.
+/// The revision of an empty store, as in etcd. The first write gets the next revision.
 pub(crate) const EMPTY: u64 = 1;
-/// The ceiling rises by this at least.
+/// The minimum step by which the ceiling is raised.
 const STEP_MIN: u64 = 100_000;
-/// And by this at most, unless one block alone is larger.
+/// The maximum step by which the ceiling is raised, unless a single block is larger.
 const STEP_MAX: u64 = 1 << 32;
-/// A step lasts for so many times of what was used while the last raise was under way.
+/// A step is this multiple of the revisions granted while the previous raise was in flight.
 const STEP_OVER_USE: u64 = 10;
 
-/// Revisions `first` to `first + count - 1`, granted once and for ever.
+/// The revisions `first` to `first + count - 1`, which are never granted again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Block {
     pub(crate) first: u64,
     pub(crate) count: u32,
 }
 
-/// A ceiling to be proposed, in this term and no other.
+/// A new ceiling, which may be proposed only in this term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Raise {
     pub(crate) term: u64,
     pub(crate) to: u64,
 }
 
-/// The memory of a term. `last <= limit`.
+/// The oracle's state for one term. Invariant: `last <= limit`.
 #[derive(Debug, Clone, Copy)]
 struct Memory {
     term: u64,
-    /// The last revision granted; none above it is.
+    /// The highest revision granted.
     last: u64,
-    /// None above it may be granted.
+    /// The highest revision that may be granted.
     limit: u64,
     /// The distance of the next raise from `last`.
     step: u64,
-    /// A raise is under way since `last` was here.
+    /// If a raise is in flight, the value of `last` when it started.
     raising: Option<u64>,
-    /// Questions wait for a raise.
+    /// Whether requests are waiting for a raise.
     is_short: bool,
 }
 
-/// The memory of the term that was confirmed last, if there is one.
+/// The state of the most recently confirmed term, if any.
 #[derive(Debug, Default)]
 pub(crate) struct Grants {
     memory: Option<Memory>,
 }
 
 impl Grants {
-    /// This replica led in `term` when what is to be granted next had been asked for already.
-    /// `applied` is read only if the term is new here, and after its confirmation. False: nothing may
-    /// be granted on this confirmation.
+    /// Records that this replica was the leader in `term` after the pending requests arrived. Calls `applied` only for
+    /// a new term, and after its confirmation. Returns `false` if this confirmation does not allow any grant.
     #[must_use]
     pub(crate) fn confirmed(&mut self, term: u64, applied: impl FnOnce() -> Applied) -> bool {
         if self.memory.is_some_and(|memory| memory.term == term) {
@@ -78,8 +78,8 @@ impl Grants {
         self.memory = None;
         let applied = applied();
         if applied.at.term != term {
-            // A later leader's entries are applied already. Its ceiling is above revisions that it
-            // has yet to grant, so it can't be told as "last granted".
+            // A later leader's entries are already applied. Its ceiling is above revisions that it has yet to grant, so
+            // the ceiling cannot be reported as the last granted revision.
             return false;
         }
         let ceiling = applied.ceiling.0.max(EMPTY);
@@ -94,7 +94,7 @@ impl Grants {
         true
     }
 
-    /// The next `count` revisions; `None` if the limit doesn't allow so many yet.
+    /// Grants the next `count` revisions, or returns `None` if that would exceed the limit.
     pub(crate) fn grant(&mut self, count: u32) -> Option<Block> {
         let memory = self.memory.as_mut()?;
         if memory.left() < u64::from(count) {
@@ -105,8 +105,8 @@ impl Grants {
         Some(Block { first, count })
     }
 
-    /// Whether revisions may be granted in a term with nobody there to see to a raise, and without taking them from who waits
-    /// for one.
+    /// Whether revisions may be granted in `term` on the fast path, which starts no raise and must not starve requests
+    /// that are waiting for one.
     pub(crate) fn has_plenty(&self, term: u64) -> bool {
         let has = |memory: Memory| {
             memory.term == term && !memory.is_short && memory.left() >= memory.step / 2
@@ -114,18 +114,18 @@ impl Grants {
         self.memory.is_some_and(has)
     }
 
-    /// The term that it remembers.
+    /// Returns the term that the state belongs to.
     pub(crate) fn term(&self) -> Option<u64> {
         self.memory.map(|memory| memory.term)
     }
 
-    /// The last revision granted, or one above it that never will be.
+    /// Returns the last granted revision, or a higher one that will never be granted.
     pub(crate) fn last_granted(&self) -> Option<u64> {
         self.memory.map(|memory| memory.last)
     }
 
-    /// The raise to begin now, if one is due: `wanted` revisions are missing, or less than half a step
-    /// is left. Its end is to be told: [`Grants::raised`] or [`Grants::raise_failed`].
+    /// Starts a raise if fewer than `wanted` revisions or less than half a step are left. The caller must report the
+    /// result with [`Grants::raised`] or [`Grants::raise_failed`].
     #[must_use]
     pub(crate) fn raise(&mut self, wanted: u64) -> Option<Raise> {
         let memory = self.memory.as_mut()?;
@@ -136,7 +136,7 @@ impl Grants {
         }
         let to = memory.last.saturating_add(memory.step.max(wanted));
         if to <= memory.limit {
-            // The numbers have run out.
+            // The revision space is exhausted.
             return None;
         }
         memory.raising = Some(memory.last);
@@ -149,7 +149,7 @@ impl Grants {
         })
     }
 
-    /// A raise that was proposed in its term is applied here.
+    /// Records that a raise proposed in its term has been applied locally.
     pub(crate) fn raised(&mut self, raise: Raise) {
         let Some(memory) = self.of(raise) else { return };
         memory.limit = memory.limit.max(raise.to);
@@ -159,7 +159,7 @@ impl Grants {
         }
     }
 
-    /// A raise came to nothing, or nobody knows.
+    /// Records that a raise failed or that its outcome is unknown.
     pub(crate) fn raise_failed(&mut self, raise: Raise) {
         if let Some(memory) = self.of(raise) {
             memory.raising = None;

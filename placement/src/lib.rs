@@ -1,9 +1,9 @@
-//! The placement of a cluster: who holds what, and what follows when that changes.
+//! The placement service: tracks where data lives and drives changes to that placement.
 //!
 //! ```text
 //!   requests ──▶ Placement ──┬── oracle      grants revisions from memory, after a quorum round
-//!                            ├── reports     who is alive, in the leader's memory
-//!                            ├── proposals ──▶ Group (Raft) ──▶ Machine ──▶ catalog
+//!                            ├── reports     node liveness, in the leader's memory
+//!                            ├── proposals ──▶ Group (Raft) ──▶ machine ──▶ catalog
 //!                            └── map waits ◀──────────────────── CatalogView
 //!   controller (leader only): CatalogView ──▶ decide ──▶ one command ──▶ Group
 //! ```
@@ -17,8 +17,8 @@
 //! assert!(outcome.answer.is_ok() && outcome.changed.ceiling);
 //! ```
 //!
-//! `catalog`, `planner`, `liveness` and `grants` are pure; the rest is what drives them. Every replica
-//! answers with the cluster map that it has applied; all else is answered by the leader.
+//! `catalog`, `planner`, `liveness` and `grants` are pure, and the other modules drive them. Every replica serves the
+//! cluster map that it has applied. The leader serves all other requests.
 
 pub mod catalog;
 mod controller;

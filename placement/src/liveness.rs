@@ -1,23 +1,21 @@
-//! The nodes that live and the replicas that lead, as far as reports tell.
+//! Tracks node liveness and group leaders from node reports.
 //!
-//! Kept in the memory of the placement leader only: a report writes nothing to the
-//! log. A new leader begins with everyone alive as of its own beginning, so a
-//! change of leader never looks like the death of a node.
+//! The state lives only in the placement leader's memory, and a report writes nothing to the log. A new leader treats
+//! all nodes as alive at the start of its term, so a leader change never looks like a node failure.
 //!
-//! Pure: time comes in as the duration since some origin that the caller chose once
-//! (its monotonic clock).
+//! The module is pure: the caller passes the time as a duration from a fixed origin on its monotonic clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use caucus_ring::{GroupId, NodeId};
 
-/// The silences that make a node suspect or dead.
+/// The timeouts after which a node is suspect or dead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// Silent for this long: suspect.
+    /// The time without a report after which a node is suspect.
     pub suspect_after: Duration,
-    /// Silent for this long: dead, its replicas are to be rebuilt elsewhere.
+    /// The time without a report after which a node is dead and its replicas are rebuilt elsewhere.
     pub dead_after: Duration,
 }
 
@@ -30,18 +28,18 @@ impl Default for Options {
     }
 }
 
-/// Thresholds that contradict each other.
+/// The liveness timeouts are inconsistent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a node must be suspect before it is dead: suspect after {suspect:?}, dead after {dead:?}")]
 pub struct InvalidOptions {
-    /// The silence that was wanted for suspect.
+    /// The configured suspect timeout.
     pub suspect: Duration,
-    /// The silence that was wanted for dead.
+    /// The configured dead timeout.
     pub dead: Duration,
 }
 
 impl Options {
-    /// Itself, if it makes sense.
+    /// Returns the options if they are valid.
     pub fn validate(self) -> Result<Options, InvalidOptions> {
         if self.suspect_after.is_zero() || self.suspect_after > self.dead_after {
             return Err(InvalidOptions {
@@ -53,19 +51,19 @@ impl Options {
     }
 }
 
-/// The state of a node, by its silence.
+/// The liveness of a node, based on the time since its last report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum NodeState {
-    /// It reported lately.
+    /// The node reported recently.
     Alive,
-    /// It has been silent for a while.
+    /// The node has not reported within the suspect timeout.
     Suspect,
-    /// It has been silent for too long.
+    /// The node has not reported within the dead timeout.
     Dead,
 }
 
 impl NodeState {
-    /// Whether new replicas may be put on it.
+    /// Whether new replicas may be placed on the node.
     pub fn can_take_replicas(self) -> bool {
         match self {
             NodeState::Alive => true,
@@ -79,32 +77,32 @@ impl NodeState {
 pub struct Leader {
     /// The leader's node.
     pub node: NodeId,
-    /// The term that it leads in.
+    /// The leader's term.
     pub term: u64,
 }
 
-/// A node's report, made every second.
+/// The report that a node sends every second.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// The node that reports.
+    /// The reporting node.
     pub node: NodeId,
-    /// The leaders that its replicas know; groups without a known one are left out.
+    /// The leaders known to the node's replicas. Groups without a known leader are omitted.
     pub leaders: Vec<(GroupId, Leader)>,
 }
 
-/// The sum of all reports.
+/// The aggregate of all reports.
 #[derive(Clone, Debug)]
 pub struct Liveness {
     options: Options,
     started: Duration,
     /// The time of each node's last report.
     heard: BTreeMap<NodeId, Duration>,
-    /// Of the greatest term that was ever reported for the group.
+    /// The leader of each group in the highest term reported.
     leaders: BTreeMap<GroupId, Leader>,
 }
 
 impl Liveness {
-    /// Begins now, with nobody heard yet.
+    /// Starts tracking at `now`, with no reports.
     pub fn new(options: Options, now: Duration) -> Liveness {
         Liveness {
             options,
@@ -114,45 +112,45 @@ impl Liveness {
         }
     }
 
-    /// Takes a report. One that was overtaken by a later one changes nothing back.
+    /// Records a report. A delayed report never overwrites newer information.
     pub fn report(&mut self, report: &Report, now: Duration) {
         self.expect(report.node, now);
         for (group, leader) in &report.leaders {
             let known = self.leaders.entry(*group).or_insert(*leader);
-            // In one term there is one leader, so an equal term has no news.
+            // A term has at most one leader, so an equal term adds no information.
             if leader.term > known.term {
                 *known = *leader;
             }
         }
     }
 
-    /// Counts a node as heard, without a report: it has just registered.
+    /// Marks a newly registered node as alive without a report.
     pub fn expect(&mut self, node: NodeId, now: Duration) {
         let heard = self.heard.entry(node).or_insert(now);
         *heard = now.max(*heard);
     }
 
-    /// Drops a node that is no longer of the cluster. What it said about leaders stays.
+    /// Forgets a node that was removed from the cluster. The leaders that it reported are kept.
     pub fn forget(&mut self, node: NodeId) {
         self.heard.remove(&node);
     }
 
-    /// The time since the beginning.
+    /// Returns the time since tracking started.
     pub fn age(&self, now: Duration) -> Duration {
         now.saturating_sub(self.started)
     }
 
-    /// Whether a node has been heard since the beginning.
+    /// Whether a node has reported or registered since tracking started.
     pub fn has_heard(&self, node: NodeId) -> bool {
         self.heard.contains_key(&node)
     }
 
-    /// The time since a node's last report; one that was never heard, since the beginning.
+    /// Returns the time since a node's last report, or since tracking started if it never reported.
     pub fn silent_for(&self, node: NodeId, now: Duration) -> Duration {
         now.saturating_sub(self.heard.get(&node).copied().unwrap_or(self.started))
     }
 
-    /// The state of a node.
+    /// Returns the liveness of a node.
     pub fn state(&self, node: NodeId, now: Duration) -> NodeState {
         let silent = self.silent_for(node, now);
         if silent >= self.options.dead_after {
@@ -164,12 +162,12 @@ impl Liveness {
         }
     }
 
-    /// The leader of a group, by the greatest term reported.
+    /// Returns a group's leader in the highest term reported.
     pub fn leader(&self, group: GroupId) -> Option<Leader> {
         self.leaders.get(&group).copied()
     }
 
-    /// All known leaders, by group.
+    /// Returns all known leaders, sorted by group.
     pub fn leaders(&self) -> impl Iterator<Item = (GroupId, Leader)> + '_ {
         self.leaders.iter().map(|(group, leader)| (*group, *leader))
     }
@@ -202,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_ages() {
+    fn silent_node_becomes_suspect_then_dead() {
         let mut liveness = Liveness::new(Options::default(), seconds(1000));
         liveness.report(&report(&[]), seconds(1100));
         for (now, expected) in [
@@ -221,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn the_unheard_count_from_the_beginning() {
+    fn timeout_of_unreported_node_counts_from_start() {
         let mut liveness = Liveness::new(Options::default(), seconds(1000));
         assert_eq!(liveness.state(NODE, seconds(1029)), NodeState::Alive);
         assert_eq!(liveness.state(NODE, seconds(1600)), NodeState::Dead);
@@ -251,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn options_are_checked() {
+    fn options_are_validated() {
         assert!(Options::default().validate().is_ok());
         let options = |suspect, dead| Options {
             suspect_after: seconds(suspect),

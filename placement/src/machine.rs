@@ -1,7 +1,7 @@
 //! The catalog as the state machine of the placement group.
 //!
-//! Several records in the engine, because the ceiling rises all the time, and the catalog and the accounts are large. They are
-//! written once a round of applies, not once a command.
+//! The state is split into several engine records, because the ceiling changes constantly while the catalog and the
+//! accounts are large. Records are written once per apply batch, not once per command.
 
 use std::sync::Arc;
 
@@ -14,17 +14,17 @@ use caucus_ring::Revision;
 use crate::catalog::{Answer, Catalog, Changed, Command, Refusal};
 use crate::view::CatalogView;
 
-/// `record` of [`keys::meta`]: the catalog without its ceiling. For ever.
+/// The [`keys::meta`] record of the catalog without its ceiling. The number must never change.
 const META_CATALOG: u8 = 16;
-/// `record` of [`keys::meta`]: the ceiling, a big-endian u64. For ever.
+/// The [`keys::meta`] record of the ceiling, a big-endian u64. The number must never change.
 const META_CEILING: u8 = 17;
-/// The first `record` of [`keys::meta`] for [`Accounts::records`]. For ever.
+/// The first [`keys::meta`] record for [`Accounts::records`]. The number must never change.
 const META_ACCOUNTS: u8 = 32;
 
-/// The answer to the proposer of a command.
+/// The result returned to the proposer of a command.
 pub type ApplyResult = Result<Answer, Refusal>;
 
-/// A state machine for one replica of the placement group, and what readers see of it.
+/// Creates the state machine for one replica of the placement group, and a read-only view of it.
 pub fn machine() -> (Machine, Arc<CatalogView>) {
     let view = Arc::new(CatalogView::new());
     let machine = Machine {
@@ -36,13 +36,13 @@ pub fn machine() -> (Machine, Arc<CatalogView>) {
     (machine, view)
 }
 
-/// See [`machine()`].
+/// The placement group's state machine, created by [`machine()`].
 #[derive(Debug)]
 pub struct Machine {
     catalog: Catalog,
-    /// In this round of applies.
+    /// The parts of the state that the current apply batch has changed.
     changed: Changed,
-    /// The version of the accounts that the engine has.
+    /// The accounts version stored in the engine.
     stored_accounts: u64,
     view: Arc<CatalogView>,
 }
@@ -54,7 +54,7 @@ impl StateMachine for Machine {
             Some(bytes) => u64::from_be_bytes(
                 bytes[..]
                     .try_into()
-                    .map_err(|_| corrupt("the ceiling has not eight bytes"))?,
+                    .map_err(|_| corrupt("the ceiling record is not eight bytes long"))?,
             ),
             None => 0,
         };
@@ -65,7 +65,8 @@ impl StateMachine for Machine {
             accounts.extend(record.map(|record| (number, record)));
         }
         let accounts = Accounts::read(accounts.into_iter());
-        let accounts = accounts.map_err(|error| corrupt(&format!("its accounts: {error}")))?;
+        let accounts = accounts
+            .map_err(|error| corrupt(&format!("failed to decode the accounts: {error}")))?;
         self.stored_accounts = accounts.version();
         self.catalog = Catalog::decode(&catalog.unwrap_or_default(), Revision(ceiling))
             .map_err(|error| corrupt(&error.to_string()))?
@@ -81,8 +82,7 @@ impl StateMachine for Machine {
         command: Bytes,
         wanted: bool,
     ) -> Result<Reply, Error> {
-        // Of a version that this process doesn't know: to skip it would make a state that no other
-        // replica has.
+        // An unknown command comes from a later release. Skipping it would make this replica diverge from the others.
         let command = Command::decode(&command).map_err(|error| corrupt(&error.to_string()))?;
         let outcome = self.catalog.apply(command);
         self.changed |= outcome.changed;
@@ -117,7 +117,7 @@ impl StateMachine for Machine {
         Ok(())
     }
 
-    /// Any replica tells who asks of a new map.
+    /// Every replica serves new maps, so followers should apply catalog changes promptly.
     fn is_followed(&self) -> bool {
         self.changed.catalog
     }
@@ -129,6 +129,6 @@ impl StateMachine for Machine {
 
 fn corrupt(reason: &str) -> Error {
     Error::Corruption {
-        context: format!("the catalog: {reason}"),
+        context: format!("catalog: {reason}"),
     }
 }

@@ -9,17 +9,17 @@ caucus_metrics::table! {
     GRANTS = describe_counter "caucus_oracle_grants_total" in Count;
     /// Requests that shared one quorum round of the oracle
     ROUND_REQUESTS = describe_histogram "caucus_oracle_round_requests" in Count;
-    /// From the arrival of a request at the oracle to its answer
+    /// Latency of oracle requests, from arrival to response
     GRANT_SECONDS = describe_histogram "caucus_oracle_grant_seconds" in Seconds;
     /// Raises of the oracle's ceiling, by result
     RAISES = describe_counter "caucus_oracle_ceiling_raises_total" in Count by "result";
-    /// Requests that wait for the next quorum round of the oracle
+    /// Requests waiting for the next quorum round of the oracle
     QUEUED = describe_gauge "caucus_oracle_queued_requests" in Count;
-    /// Data groups that are getting other replicas, by this node's replica of the placement group
+    /// Data groups with a membership change in progress, as seen by this node's placement replica
     CHANGES = describe_gauge "caucus_placement_changing_groups" in Count;
 }
 
-/// Notes how many groups are getting other replicas.
+/// Records the number of groups with a membership change in progress.
 pub(crate) fn changing(groups: usize) {
     metrics::gauge!(CHANGES).set(groups as f64);
 }

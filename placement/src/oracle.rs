@@ -1,16 +1,16 @@
-//! The oracle: one task that answers questions about revisions, on the leader.
+//! The oracle: a single task on the leader that serves revision requests.
 //!
 //! ```text
-//!   ask() ─▶ queue ─▶ all that wait ─▶ Group::confirm() ─▶ answered in order from `Grants`
-//!                          ▲                                     │ too few left below the limit
-//!                          └──────── again, once the raise is applied ◀┘
+//!   request ─▶ queue ─▶ batch ─▶ Group::confirm() ─▶ served in order from `Grants`
+//!                         ▲                                 │ too few left below the limit
+//!                         └── retry once the raise applies ◀┘
 //! ```
 //!
-//! A round confirms leadership for the questions that were there before it began; who comes meanwhile
-//! waits for the next. The ceiling is raised in the background long before it is reached, so a grant
-//! waits for the log only under a new leader whose first raise isn't applied yet.
+//! A round confirms leadership for the requests that arrived before it began. Later requests wait for the next round.
+//! The ceiling is raised in the background long before it is reached, so a grant waits for the log only under a new
+//! leader whose first raise is not yet applied.
 //!
-//! A question that has brought its confirmation along passes the queue, unless the ceiling needs looking after.
+//! A request that carries its own leadership confirmation bypasses the queue, unless the ceiling needs raising.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -31,35 +31,35 @@ use crate::parts::{Clock, PlacementParts};
 use crate::propose::propose;
 use crate::view::CatalogView;
 
-/// The largest block of revisions in one answer.
+/// The maximum number of revisions in one grant.
 pub const BLOCK_REVISIONS_MAX: u32 = 1 << 20;
-/// Questions that may wait; more are refused.
+/// The maximum number of queued requests. Further requests are rejected.
 const QUEUE_MAX: usize = 8192;
 
-/// A question.
+/// A request to the oracle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wanted {
-    /// So many revisions.
+    /// A block of this many revisions.
     Block(u32),
     /// The last revision granted.
     Last,
 }
 
-/// An answer.
+/// A response from the oracle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Granted {
     Block(Block),
     Last { revision: u64, term: u64 },
 }
 
-/// A refusal to answer. Nothing was granted; to ask again is safe.
+/// The reason why a request failed. Nothing was granted, so a retry is safe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Denied {
     NotLeader { leader: Option<u32> },
     Unavailable(String),
 }
 
-/// Takes one answer; must not block.
+/// A callback that receives one response. It must not block.
 pub(crate) type Answer = Box<dyn FnOnce(Result<Granted, Denied>) + Send>;
 
 struct Question {
@@ -68,7 +68,7 @@ struct Question {
     answer: Answer,
 }
 
-/// What is granted from, in rounds and beside them.
+/// The state shared by the quorum rounds and the fast path.
 struct Stock {
     grants: Mutex<Grants>,
     meters: metrics::Oracle,
@@ -76,10 +76,10 @@ struct Stock {
 
 impl Stock {
     fn grants(&self) -> MutexGuard<'_, Grants> {
-        self.grants.lock().expect("no panic under this lock")
+        self.grants.lock().expect("the mutex is not poisoned")
     }
 
-    /// Answers a question that has waited so long; `None`: the limit is too low for it.
+    /// Serves a request that has been queued for `waited`. Returns `None` if the limit is too low.
     fn grant(&self, grants: &mut Grants, wanted: Wanted, waited: Duration) -> Option<Granted> {
         let granted = match wanted {
             Wanted::Block(count) => {
@@ -98,7 +98,7 @@ impl Stock {
     }
 }
 
-/// The way to the oracle of this replica. It answers also where it doesn't lead.
+/// The handle to this replica's oracle. On a follower, requests fail with `NotLeader`.
 pub(crate) struct Oracle {
     queue: mpsc::Sender<Question>,
     stock: Arc<Stock>,
@@ -131,7 +131,7 @@ impl Oracle {
         }
     }
 
-    /// Answers a question for which leadership is confirmed already; `None`: it is one for a round.
+    /// Serves a request whose leadership confirmation is already done. Returns `None` if the request needs a round.
     pub(crate) fn grant_at_once(&self, wanted: Wanted, confirmed: Confirmed) -> Option<Granted> {
         let mut grants = self.stock.grants();
         if !grants.has_plenty(confirmed.term) {
@@ -140,7 +140,7 @@ impl Oracle {
         self.stock.grant(&mut grants, wanted, Duration::ZERO)
     }
 
-    /// Queues a question at once.
+    /// Queues a request without blocking.
     pub(crate) fn ask(&self, wanted: Wanted, answer: Answer) {
         let question = Question {
             wanted,
@@ -149,11 +149,11 @@ impl Oracle {
         };
         if let Err(refused) = self.queue.try_send(question) {
             let (reason, question) = match refused {
-                mpsc::error::TrySendError::Full(question) => ("too many wait already", question),
-                mpsc::error::TrySendError::Closed(question) => ("it is shut down", question),
+                mpsc::error::TrySendError::Full(question) => ("its queue is full", question),
+                mpsc::error::TrySendError::Closed(question) => ("it has shut down", question),
             };
             (question.answer)(Err(Denied::Unavailable(format!(
-                "the oracle answers nothing: {reason}"
+                "the oracle is unavailable: {reason}"
             ))));
         }
     }
@@ -165,10 +165,10 @@ struct Rounds {
     clock: Clock,
     queue: mpsc::Receiver<Question>,
     arrived: Vec<Question>,
-    /// Those of the round; between rounds those for whom the limit is too low.
+    /// The requests of the current round. Between rounds, the requests that wait for a raise.
     waiting: VecDeque<Question>,
     stock: Arc<Stock>,
-    /// The raise under way; the task tells whether it was applied.
+    /// The raise in flight. The task returns whether the raise was applied.
     raising: Option<(Raise, JoinHandle<bool>)>,
     tasks: TaskTracker,
 }
@@ -187,7 +187,7 @@ impl Rounds {
     async fn serve(&mut self) {
         let mut leadership = self.group.watch_leadership();
         loop {
-            // While some wait for a raise, the rest waits in the queue, which is bounded.
+            // While requests wait for a raise, new ones stay in the bounded queue.
             let open = self.waiting.is_empty();
             tokio::select! {
                 taken = self.queue.recv_many(&mut self.arrived, QUEUE_MAX), if open => {
@@ -205,7 +205,7 @@ impl Rounds {
                     if changed.is_err() {
                         return;
                     }
-                    // A new leader raises the ceiling before anybody asks.
+                    // A new leader raises the ceiling before the first request arrives.
                     if !leadership.borrow_and_update().here {
                         continue;
                     }
@@ -218,7 +218,7 @@ impl Rounds {
         }
     }
 
-    /// One confirmation for all that wait, begun after they arrived.
+    /// Runs one leadership confirmation for all waiting requests, started after they arrived.
     async fn round(&mut self) {
         if !self.waiting.is_empty() {
             self.stock
@@ -254,7 +254,7 @@ impl Rounds {
         self.raise();
     }
 
-    /// Answers in the order of arrival, up to the first whose block is too large for the limit.
+    /// Serves requests in arrival order, up to the first whose block exceeds the limit.
     fn answer(&mut self) {
         let now = (self.clock)();
         while let Some(question) = self.waiting.pop_front() {
@@ -277,8 +277,10 @@ impl Rounds {
         let wanted = wanted.sum();
         let Some(raise) = self.stock.grants().raise(wanted) else {
             if self.raising.is_none() {
-                // Not one revision is left above the limit.
-                self.deny(&Denied::Unavailable("no revisions are left".to_owned()));
+                // The revision space above the limit is exhausted.
+                self.deny(&Denied::Unavailable(
+                    "the revision space is exhausted".to_owned(),
+                ));
             }
             return;
         };
@@ -287,11 +289,11 @@ impl Rounds {
             let command = Command::RaiseCeiling(Revision(raise.to));
             let proposed = propose(&group, raise.term, &command).await;
             if let Err(error) = &proposed {
-                tracing::info!(?raise, ?error, "the oracle's ceiling was not raised");
+                tracing::info!(?raise, ?error, "failed to raise the oracle's ceiling");
             }
             proposed.is_ok()
         });
-        // One that is replaced here was of an older term, and its end is of no use.
+        // Any raise replaced here belongs to an older term, so its result is irrelevant.
         self.raising = Some((raise, proposing));
     }
 
@@ -303,7 +305,7 @@ impl Rounds {
             self.stock.meters.raise_failed.increment(1);
             self.stock.grants().raise_failed(raise);
             self.deny(&Denied::Unavailable(
-                "the ceiling of revisions could not be raised".to_owned(),
+                "failed to raise the revision ceiling".to_owned(),
             ));
         }
     }
@@ -315,7 +317,7 @@ impl Rounds {
     }
 }
 
-/// The end of the raise under way, and whether it was applied; never, if there is none.
+/// Waits for the raise in flight and returns whether it was applied. Never completes if there is none.
 async fn ended(raising: &mut Option<(Raise, JoinHandle<bool>)>) -> (Raise, bool) {
     let Some((raise, proposing)) = raising else {
         return std::future::pending().await;

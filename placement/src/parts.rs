@@ -1,4 +1,4 @@
-//! The parts of a [`Placement`](crate::Placement).
+//! The dependencies and settings of a [`Placement`](crate::Placement).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,53 +10,53 @@ use crate::liveness;
 use crate::planner::Limits;
 use crate::view::CatalogView;
 
-/// Time since some origin, monotonic.
+/// A monotonic clock that returns the time since an arbitrary origin.
 pub type Clock = Arc<dyn Fn() -> Duration + Send + Sync>;
 
-/// One replica's part of placement.
+/// The dependencies and settings of one placement replica.
 pub struct PlacementParts {
     /// The replica of group 0, started with the machine that belongs to `view`.
     pub group: Group,
-    /// See [`machine()`](crate::machine()).
+    /// The catalog view returned by [`machine()`](crate::machine()).
     pub view: Arc<CatalogView>,
-    /// The first members of the placement group, preferred leader first; the same on all of them.
+    /// The initial members of the placement group, preferred leader first. The list is the same on all members.
     pub voters: Vec<Voter>,
-    /// The beginning of the cluster.
+    /// The settings for creating the cluster.
     pub bootstrap: Bootstrap,
-    /// Random: the cluster's id, if it is this replica that creates it.
+    /// Random bytes that become the cluster id if this replica creates the cluster.
     pub random: [u8; 16],
-    /// The silences that make a node suspect or dead.
+    /// The timeouts after which a node is suspect or dead.
     pub liveness: liveness::Options,
-    /// What may move at a time.
+    /// The limits on concurrent moves.
     pub limits: Limits,
-    /// The time.
+    /// The monotonic clock.
     pub clock: Clock,
-    /// Ends all that runs.
+    /// Stops all background tasks.
     pub shutdown: CancellationToken,
 }
 
-/// A first member of the placement group.
+/// An initial member of the placement group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Voter {
     /// The replica's id in group 0.
     pub replica: u64,
-    /// Its node.
+    /// The node that hosts the replica.
     pub node: u32,
-    /// `host:port` of the node's peer port: where it is until the catalog knows better.
+    /// The node's peer address, `host:port`, used until the catalog provides one.
     pub peer_addr: String,
 }
 
-/// The beginning of a cluster. Of no meaning once it exists.
+/// The settings for creating a cluster. They are ignored once the cluster exists.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bootstrap {
-    /// Vnodes of the ring.
+    /// The number of vnodes in the ring.
     pub vnodes: u32,
-    /// Data groups; 0 means two for each shard node.
+    /// The number of data groups. 0 means two per shard node.
     pub groups: u32,
-    /// Replicas of a data group, if there are nodes enough.
+    /// The number of replicas per data group, if there are enough nodes.
     pub replication: u32,
-    /// Data groups are made when so many shard nodes are there.
+    /// The number of shard nodes that must be up before data groups are created.
     pub initial_nodes: u32,
-    /// Unix time, for people only.
+    /// The creation time in Unix milliseconds. Informational only.
     pub created_at_ms: u64,
 }

@@ -1,4 +1,4 @@
-//! Proposing a command of the catalog and waiting for what it did.
+//! Proposes a catalog command and waits for its result.
 
 use std::time::Duration;
 
@@ -9,21 +9,21 @@ use tokio::time::timeout;
 use crate::catalog::{Answer, Command, Refusal};
 use crate::machine::ApplyResult;
 
-/// A proposal that isn't applied after so long has lost its majority; it may be applied later.
+/// After this timeout, the leader is assumed to have lost its quorum. The proposal may still be applied later.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A reason for a command to have no answer.
+/// The reason why a proposal failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Unproposed {
-    /// It was not appended.
+    /// The command was not appended to the log.
     NotLeader { leader: Option<u32> },
-    /// It may be applied, now or later. All commands can be proposed again.
+    /// The command may have been applied, or may be applied later. Every command is safe to propose again.
     Unknown(String),
-    /// It changed nothing.
+    /// The catalog rejected the command and is unchanged.
     Refused(Refusal),
 }
 
-/// Proposes in `term` and waits until it is applied here.
+/// Proposes a command in `term` and waits until it is applied locally.
 pub(crate) async fn propose(
     group: &Group,
     term: u64,
@@ -48,6 +48,8 @@ pub(crate) async fn propose(
     };
     match reply.take::<ApplyResult>() {
         Some(result) => result.map_err(Unproposed::Refused),
-        None => Err(Unproposed::Unknown("the catalog gave no answer".to_owned())),
+        None => Err(Unproposed::Unknown(
+            "the catalog returned no result".to_owned(),
+        )),
     }
 }

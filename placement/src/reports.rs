@@ -1,4 +1,4 @@
-//! The reports of nodes to this replica while it led. Memory only: a new leader begins anew.
+//! The node reports that this replica received as leader. They are kept only in memory, so a new leader starts empty.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -25,33 +25,33 @@ pub(crate) struct Reports {
     view: Arc<CatalogView>,
     clock: Clock,
     options: liveness::Options,
-    /// Of the term in which this replica led last.
+    /// The state of the last term in which this replica was the leader.
     current: Mutex<Option<(u64, Liveness, Work)>>,
-    /// The last word of each node about itself; only of nodes that the catalog knows.
+    /// The latest self-description of each node in the catalog.
     about: Mutex<BTreeMap<NodeId, About>>,
     /// The last evaluation of the health model, and its time.
     summary: Mutex<Option<(Duration, HealthSummary)>>,
     revived: Notify,
 }
 
-/// The nodes, as the leader of a term sees them.
+/// Node health, as seen by the leader of a term.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Health {
-    /// Replicas may be put on them.
+    /// The nodes on which replicas may be placed.
     pub(crate) usable: BTreeSet<NodeId>,
-    /// Their replicas are to be built elsewhere.
+    /// The nodes whose replicas must be rebuilt elsewhere.
     pub(crate) dead: BTreeSet<NodeId>,
-    /// They have missed their last reports, and may still be usable.
+    /// The nodes that missed their latest reports but may still be usable.
     pub(crate) silent: BTreeSet<NodeId>,
-    /// The highest format level of each node that has said it to this leader.
+    /// The highest format level of each node that has reported one to this leader.
     pub(crate) levels: BTreeMap<NodeId, u32>,
-    /// Since when this is the leader's view.
+    /// The time for which this leader has been collecting reports.
     pub(crate) led_for: Duration,
-    /// The work of each vnode.
+    /// The load of each vnode.
     pub(crate) weights: Weights,
-    /// Groups have been uneven for long.
+    /// Whether groups have been imbalanced long enough to rebalance.
     pub(crate) is_due: bool,
-    /// A change of the routing rules takes too long.
+    /// Whether a routing rule change has timed out.
     pub(crate) are_rules_late: bool,
 }
 
@@ -68,8 +68,8 @@ impl Reports {
         }
     }
 
-    /// Takes a report, as the leader of `term`. What the catalog doesn't know is left out, so the
-    /// memory is bounded by the catalog.
+    /// Records a report as the leader of `term`. Nodes and replicas unknown to the catalog are ignored, so the catalog
+    /// bounds memory use.
     pub(crate) fn take(&self, term: u64, report: &Report) -> Reported {
         let catalog = self.view.catalog();
         let node = NodeId(report.node);
@@ -109,22 +109,23 @@ impl Reports {
                 false => Vec::new(),
             },
             load: report.asks_load.then(|| work.told()),
-            // Who only asks does nothing for it.
-            // Known to who asked for this.
+            // The request handler fills in the accounts version. A report without `about` is only a query, whose sender
+            // would not act on a leadership transfer.
             accounts: 0,
             hand_over: report.about.as_ref().and_then(|_| work.advice(node, now)),
             health: self.summary(&catalog, liveness, now),
         }
     }
 
-    /// A result with an unavailable group is not reused, so that a recovery is visible at once.
+    /// Returns the cached health summary. A summary with an unavailable group is not reused, so that a recovery is
+    /// visible at once.
     fn summary(
         &self,
         catalog: &Catalog,
         liveness: &Liveness,
         now: Duration,
     ) -> Option<HealthSummary> {
-        let mut last = self.summary.lock().expect("no panic under this lock");
+        let mut last = self.summary.lock().expect("the mutex is not poisoned");
         let is_current = last.as_ref().is_some_and(|(at, summary)| {
             summary.unavailable.is_empty() && now.saturating_sub(*at) < SUMMARY_AGE_MAX
         });
@@ -135,12 +136,12 @@ impl Reports {
         last.as_ref().map(|(_, summary)| summary.clone())
     }
 
-    /// Keeps what a node says of itself; of replicas, those that the catalog has there.
+    /// Stores a node's self-description, keeping only the replicas that the catalog places on that node.
     fn remember(&self, catalog: &Catalog, node: NodeId, about: Option<&About>) {
-        let mut known = self.about.lock().expect("no panic under this lock");
+        let mut known = self.about.lock().expect("the mutex is not poisoned");
         known.retain(|node, _| catalog.node(*node).is_some());
         let Some(about) = about else {
-            // The first release says nothing.
+            // The first release sends no self-description.
             known.insert(node, About::default());
             return;
         };
@@ -154,13 +155,13 @@ impl Reports {
     }
 
     fn all(&self, catalog: &Catalog, liveness: &Liveness, now: Duration) -> Vec<NodeSeen> {
-        let known = self.about.lock().expect("no panic under this lock");
+        let known = self.about.lock().expect("the mutex is not poisoned");
         let nodes = catalog.nodes().map(|record| record.node.id);
         let seen = nodes.map(|node| NodeSeen {
             node: node.0,
             silent_ms: liveness.silent_for(node, now).as_millis() as u64,
             unheard: !liveness.has_heard(node),
-            // One that has only registered has said no more than its level.
+            // A node that has registered but not yet reported has provided only its format level.
             about: known
                 .get(&node)
                 .filter(|about| !about.release.is_empty())
@@ -169,13 +170,13 @@ impl Reports {
         seen.collect()
     }
 
-    /// A node has registered, which is as good as a report.
+    /// Records a node's registration, which counts as a report.
     pub(crate) fn registered(&self, term: u64, node: NodeId, level: u32) {
         let now = (self.clock)();
         let mut current = self.lock();
         self.of(&mut current, term, now).0.expect(node, now);
         drop(current);
-        let mut known = self.about.lock().expect("no panic under this lock");
+        let mut known = self.about.lock().expect("the mutex is not poisoned");
         let about = known.entry(node).or_default();
         // The last report is that of the node's previous process.
         (about.level, about.leaving, about.catching_up) = (level, false, true);
@@ -183,12 +184,12 @@ impl Reports {
         self.revived.notify_one();
     }
 
-    /// How the nodes are, as the leader of `term` sees it.
+    /// Returns node health as seen by the leader of `term`.
     pub(crate) fn health(&self, term: u64, catalog: &Catalog) -> Health {
         let now = (self.clock)();
         let mut current = self.lock();
         let (liveness, work) = self.of(&mut current, term, now);
-        let known = self.about.lock().expect("no panic under this lock");
+        let known = self.about.lock().expect("the mutex is not poisoned");
         let mut health = Health {
             led_for: liveness.age(now),
             are_rules_late: work.are_rules_late(catalog, now),
@@ -203,7 +204,7 @@ impl Reports {
             if liveness.silent_for(id, now) >= SILENT_AFTER {
                 health.silent.insert(id);
             }
-            // A word from an earlier term may be that of another release.
+            // A level reported in an earlier term may come from a different release.
             if let Some(about) = known.get(&id).filter(|_| liveness.has_heard(id)) {
                 health
                     .levels
@@ -216,7 +217,7 @@ impl Reports {
             let leaders = liveness
                 .leaders()
                 .map(|(group, leader)| (group, leader.node));
-            // A node that is short of disk space declines leaderships.
+            // A node that is low on disk space declines leadership.
             let has_room = |id: &NodeId| known.get(id).is_none_or(|about| !about.low_space);
             work.look_at_leads(
                 catalog,
@@ -229,14 +230,14 @@ impl Reports {
         health
     }
 
-    /// The directory of a vnode that is asked for most, as the leader of `term` has heard it.
+    /// Returns a vnode's most requested directory, as reported to the leader of `term`.
     pub(crate) fn busiest(&self, term: u64, vnode: Vnode) -> Option<Vec<u8>> {
         let mut current = self.lock();
         let (_, work) = self.of(&mut current, term, (self.clock)());
         work.busiest(vnode).map(<[u8]>::to_vec)
     }
 
-    /// Completes when a node was heard again that had been silent.
+    /// Completes when a node registers, or reports again after being suspect or dead.
     pub(crate) async fn revived(&self) {
         self.revived.notified().await;
     }
@@ -247,7 +248,7 @@ impl Reports {
         term: u64,
         now: Duration,
     ) -> (&'a mut Liveness, &'a mut Work) {
-        // An older term is that of a request that was overtaken; what it says is true nevertheless.
+        // An older term belongs to a delayed request, whose content is still valid.
         if current.as_ref().is_none_or(|(known, ..)| *known < term) {
             *current = None;
         }
@@ -257,7 +258,7 @@ impl Reports {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<(u64, Liveness, Work)>> {
-        self.current.lock().expect("no panic under this lock")
+        self.current.lock().expect("the mutex is not poisoned")
     }
 }
 

@@ -1,4 +1,4 @@
-//! The meaning of requests, one function each.
+//! The request handlers, one function per request type.
 
 use std::time::Duration;
 
@@ -18,18 +18,18 @@ use crate::oracle::{BLOCK_REVISIONS_MAX, Denied, Granted, Wanted};
 use crate::propose::{Unproposed, propose};
 use crate::service::Placement;
 
-/// The longest wait for a map.
+/// The maximum time that a request waits for a new map.
 const MAP_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A request by who answers it.
+/// A request, classified by the component that serves it.
 pub(crate) enum Question {
-    /// The oracle's queue, in order of arrival.
+    /// Served by the oracle's queue, in arrival order.
     Oracle(Wanted, Option<Backing>),
-    /// A task of its own.
+    /// Served by its own task.
     Other(Asked),
 }
 
-/// See [`Question::Other`].
+/// A request that is served by its own task; see [`Question::Other`].
 pub(crate) enum Asked {
     FollowMap(FollowMap),
     Register(RegisterNode),
@@ -41,17 +41,17 @@ pub(crate) enum Asked {
     MoveNews(MoveNews),
     RulesNews(RulesNews),
     AccountsSince(AccountsSince),
-    /// Whether this replica is a member of the group.
+    /// Checks whether the replica with this id is a member of the group.
     FindMember(u64),
 }
 
-/// Says who answers a request; or what is wrong with it.
+/// Validates and classifies a request. Returns the error response for an invalid one.
 pub(crate) fn sort(request: Request) -> Result<Question, Response> {
     let asked = match request.body {
         Some(PlacementRequestBody::Ask(ask)) => {
             if !(1..=BLOCK_REVISIONS_MAX).contains(&ask.count) {
                 return Err(invalid(format!(
-                    "a block has 1 to {BLOCK_REVISIONS_MAX} revisions, not {}",
+                    "a block must have 1 to {BLOCK_REVISIONS_MAX} revisions, not {}",
                     ask.count
                 )));
             }
@@ -74,14 +74,14 @@ pub(crate) fn sort(request: Request) -> Result<Question, Response> {
         Some(PlacementRequestBody::RulesNews(news)) => Asked::RulesNews(news),
         Some(PlacementRequestBody::AccountsSince(since)) => Asked::AccountsSince(since),
         Some(PlacementRequestBody::FindMember(asked)) => Asked::FindMember(asked.replica),
-        None => return Err(invalid("it asks nothing that is known here".to_owned())),
+        None => return Err(invalid("unknown request type".to_owned())),
     };
     Ok(Question::Other(asked))
 }
 
 fn registration(register: Register) -> Result<RegisterNode, Response> {
     let storage = register.storage_id[..].try_into();
-    let storage = storage.map_err(|_| invalid("a storage id has 16 bytes".to_owned()))?;
+    let storage = storage.map_err(|_| invalid("a storage id must have 16 bytes".to_owned()))?;
     Ok(RegisterNode {
         id: NodeId(register.node),
         storage: StorageUuid(storage),
@@ -125,7 +125,7 @@ impl Placement {
                 }
                 Err(Denied::NotLeader { leader }) => match &this {
                     Some(this) => this.not_leader(leader),
-                    None => unavailable("it is shut down"),
+                    None => unavailable("the service has shut down"),
                 },
                 Err(Denied::Unavailable(reason)) => unavailable(&reason),
             };
@@ -162,7 +162,7 @@ impl Placement {
         self.with_leader(response)
     }
 
-    /// Every answer says who leads, so that all nodes hear of a new term soon, whatever they ask.
+    /// Adds the current leader to a response, so that all nodes soon learn of a new term from any request.
     fn with_leader(&self, response: Response) -> Response {
         let now = self.group.leadership();
         let leading = now.leader.map(|node| Leading {
@@ -175,7 +175,7 @@ impl Placement {
         }
     }
 
-    /// Any replica answers; a map that lags is newer than none.
+    /// Waits for a newer map. Any replica serves this request, because a stale map is better than none.
     async fn follow_map(&self, follow: FollowMap) -> Response {
         let wait = Duration::from_millis(follow.wait_ms.into()).min(MAP_WAIT_MAX);
         let mut maps = self.view.watch_map();
@@ -202,7 +202,7 @@ impl Placement {
         }))
     }
 
-    /// Completes when a leader of this term or a later one is known; never, if that isn't asked.
+    /// Completes when a leader of `term` or later is known. Never completes if `term` is 0.
     async fn led_since(&self, term: u64) {
         let mut leadership = self.group.watch_leadership();
         let led = leadership.wait_for(|now| now.leader.is_some() && now.term >= term);
@@ -240,7 +240,7 @@ impl Placement {
                 | Answer::Accounts { .. }
                 | Answer::Ceiling { .. },
                 _,
-            ) => unavailable("the catalog gave the answer of another command"),
+            ) => unavailable("the catalog returned an unexpected result type"),
         }
     }
 
@@ -254,7 +254,7 @@ impl Placement {
         }
     }
 
-    /// A hint of leadership is enough: nothing is decided on one report.
+    /// Records a node's report. Unconfirmed leadership suffices, because no decision rests on a single report.
     fn report(&self, report: &Report) -> Response {
         let leadership = self.group.leadership();
         if !leadership.here {
@@ -268,7 +268,7 @@ impl Placement {
 
     async fn activate(&self, group: GroupId) -> Response {
         let known = self.view.catalog();
-        // Active for ever, so also a replica that lags may say so.
+        // An active group stays active, so even a lagging replica can respond.
         if known
             .group(group)
             .is_some_and(|group| group.state == GroupState::Active)
@@ -281,12 +281,12 @@ impl Placement {
         }
     }
 
-    /// Who asks looks again if it isn't so yet.
+    /// Retires an empty group. If the catalog rejects the command, the caller checks again and retries.
     async fn retire(&self, retire: RetireGroup) -> Response {
         self.noted(&Command::RetireGroup(retire)).await
     }
 
-    /// Has the catalog note what a group says, who says it again if that can't be now.
+    /// Proposes a command on behalf of a group. A rejection is returned as unavailable, so that the group retries.
     pub(crate) async fn noted(&self, command: &Command) -> Response {
         match self.try_propose(command).await {
             Ok(Ok(_)) => said(PlacementResponseBody::Activated(Activated {})),
@@ -300,7 +300,7 @@ impl Placement {
         answer.map_err(|refusal| failed(Code::Refused, refusal.to_string()))
     }
 
-    /// The same for who makes more of a refusal.
+    /// Like `propose`, but returns the catalog's rejection for the caller to handle.
     pub(crate) async fn try_propose(
         &self,
         command: &Command,
@@ -313,7 +313,7 @@ impl Placement {
             Ok(answer) => Ok(Ok(answer)),
             Err(Unproposed::NotLeader { leader }) => Err(self.not_leader(leader)),
             Err(Unproposed::Unknown(reason)) => Err(unavailable(&reason)),
-            // It soon will be.
+            // The cluster is about to be initialized, so the caller should retry.
             Err(Unproposed::Refused(Refusal::NotInitialized)) => {
                 Err(unavailable(&Refusal::NotInitialized.to_string()))
             }
@@ -330,7 +330,7 @@ impl Placement {
         });
         said(PlacementResponseBody::Error(Error {
             code: Code::NotLeader as i32,
-            message: "this replica does not lead the placement group".to_owned(),
+            message: "this replica is not the leader of the placement group".to_owned(),
             leader_addr: addr.unwrap_or_default(),
         }))
     }
@@ -341,7 +341,7 @@ pub(crate) fn unavailable(reason: &str) -> Response {
 }
 
 pub(crate) fn invalid(reason: String) -> Response {
-    failed(Code::Invalid, format!("the request is not valid: {reason}"))
+    failed(Code::Invalid, format!("invalid request: {reason}"))
 }
 
 fn failed(code: Code, message: String) -> Response {

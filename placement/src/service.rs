@@ -1,4 +1,4 @@
-//! One replica's part of placement: what the node holds of it, and its way in from the links.
+//! The placement service of one replica: the node's handle to it, and the handler for peer links.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -21,13 +21,13 @@ use crate::reports::Reports;
 use crate::requests::{self, Question};
 use crate::view::CatalogView;
 
-/// Requests from links under way, those that wait for a map included; the oracle's have their own
-/// queue.
+/// The maximum number of in-flight requests from peer links, including those waiting for a map. Oracle requests have
+/// their own queue.
 const REQUESTS_MAX: usize = 8192;
 
-/// A running part of placement, on a leader or a follower alike.
+/// A running placement service, on a leader or a follower.
 pub struct Placement {
-    /// Itself, for the tasks that it starts.
+    /// A weak self-reference for spawned tasks.
     me: Weak<Placement>,
     pub(crate) group: Group,
     pub(crate) view: Arc<CatalogView>,
@@ -35,7 +35,7 @@ pub struct Placement {
     pub(crate) reports: Arc<Reports>,
     pub(crate) limits: Limits,
     pub(crate) heard: Heard,
-    /// Peer addresses of the first members, until they have registered.
+    /// The peer addresses of the initial members, used until they register.
     pub(crate) seeds: BTreeMap<u32, String>,
     permits: Arc<Semaphore>,
     paused: watch::Sender<bool>,
@@ -44,7 +44,7 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// Starts the oracle and the controller; they do nothing until this replica leads.
+    /// Starts the oracle and the controller. Both are idle until this replica becomes the leader.
     pub fn start(parts: PlacementParts) -> Arc<Placement> {
         let tasks = TaskTracker::new();
         let (paused, is_paused) = watch::channel(false);
@@ -73,64 +73,64 @@ impl Placement {
         })
     }
 
-    /// Answers a request of this process: the same as through a link, without the socket.
+    /// Serves an in-process request, exactly as if it had arrived over a link.
     pub async fn handle(&self, request: Request) -> Response {
         match requests::sort(request) {
             Ok(Question::Oracle(wanted, backing)) => {
                 let (sender, answer) = oneshot::channel();
                 self.ask_oracle(wanted, backing, move |response| {
-                    // Whoever gave up meanwhile needs no answer.
+                    // The caller may have stopped waiting.
                     let _ = sender.send(response);
                 });
                 answer
                     .await
-                    .unwrap_or_else(|_| requests::unavailable("it is shut down"))
+                    .unwrap_or_else(|_| requests::unavailable("the service has shut down"))
             }
             Ok(Question::Other(asked)) => self.answer(asked).await,
             Err(invalid) => invalid,
         }
     }
 
-    /// Follows who leads the group, as this replica hears it.
+    /// Subscribes to this replica's view of the group's leadership.
     pub fn watch_leadership(&self) -> watch::Receiver<Leadership> {
         self.group.watch_leadership()
     }
 
-    /// What this replica can say for the oracle now: see [`Group::backing`].
+    /// Returns this replica's current vote for an oracle request; see [`Group::backing`].
     pub fn backing(&self) -> Option<Backing> {
         let caucus_raft::Backing { term, replica } = self.group.backing()?;
         Some(Backing { term, replica })
     }
 
-    /// The replica that it is a part of.
+    /// Returns this replica's Raft group.
     pub fn group(&self) -> &Group {
         &self.group
     }
 
-    /// The catalog as applied here.
+    /// Returns the locally applied catalog.
     pub fn view(&self) -> &Arc<CatalogView> {
         &self.view
     }
 
-    /// Holds the controller before its next step, or lets it go on.
+    /// Pauses the controller before its next step, or resumes it.
     pub fn pause(&self, paused: bool) {
         self.paused.send_replace(paused);
     }
 
-    /// Ends this replica's part alone: the node goes on.
+    /// Stops this placement service while the node keeps running.
     pub async fn end(&self) {
         self.shutdown.cancel();
         self.stopped().await;
     }
 
-    /// Completes after the shutdown, when the last task has ended.
+    /// Completes after shutdown, once the last task has finished.
     pub async fn stopped(&self) {
         self.shutdown.cancelled().await;
         self.tasks.close();
         self.tasks.wait().await;
     }
 
-    /// Itself; `None` only while the last handle is being dropped.
+    /// Returns a strong self-reference, or `None` while the last handle is being dropped.
     pub(crate) fn me(&self) -> Option<Arc<Placement>> {
         self.me.upgrade()
     }
@@ -147,7 +147,7 @@ impl Placement {
             Err(invalid) => return reply(link, &frame, &invalid),
         };
         let Ok(permit) = self.permits.clone().try_acquire_owned() else {
-            let busy = requests::unavailable("too many requests are under way");
+            let busy = requests::unavailable("too many requests in flight");
             return reply(link, &frame, &busy);
         };
         let (Some(this), shutdown) = (self.me(), self.shutdown.clone()) else {
@@ -173,7 +173,7 @@ impl Handler for Placement {
         match Request::decode(frame.body.clone()) {
             Ok(request) => self.take(link, frame, request),
             Err(error) => {
-                let invalid = requests::invalid(format!("it cannot be read: {error}"));
+                let invalid = requests::invalid(format!("failed to decode: {error}"));
                 reply(link, &frame, &invalid);
             }
         }
@@ -181,6 +181,6 @@ impl Handler for Placement {
 }
 
 fn reply(link: &Link, frame: &Frame, response: &Response) {
-    // A link that doesn't keep up is closed by `send_now`; whoever asked asks again on a new one.
+    // `send_now` closes a link that cannot keep up, and the caller retries on a new one.
     let _ = link.send_now(frame.reply(Bytes::from(response.encode_to_vec())));
 }

@@ -1,4 +1,4 @@
-//! The catalog as applied here, for readers: on every replica, not only the leader.
+//! A read-only view of the locally applied catalog, available on every replica.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -11,12 +11,12 @@ use tokio::sync::watch;
 use crate::catalog::Catalog;
 use crate::metrics;
 
-/// The position of this replica in the log, and the oracle's ceiling as of there.
+/// This replica's applied log position, and the oracle's ceiling at that position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Applied {
     /// The last applied entry.
     pub at: Position,
-    /// The oracle's ceiling, with all entries up to `at`.
+    /// The oracle's ceiling after applying all entries up to `at`.
     pub ceiling: Revision,
 }
 
@@ -24,9 +24,9 @@ pub struct Applied {
 #[derive(Debug)]
 pub struct CatalogView {
     state: Mutex<State>,
-    /// Epochs rise in it.
+    /// Publishes maps with increasing epochs.
     map: watch::Sender<Option<Arc<ClusterMap>>>,
-    /// And versions in this one.
+    /// Publishes accounts with increasing versions.
     accounts: watch::Sender<Arc<Accounts>>,
 }
 
@@ -34,7 +34,7 @@ pub struct CatalogView {
 struct State {
     catalog: Arc<Catalog>,
     applied: Applied,
-    /// The bytes of the newest map, made when first asked for.
+    /// The encoding of the newest map, cached on first use.
     encoded: Option<(Epoch, Bytes)>,
 }
 
@@ -54,38 +54,38 @@ impl CatalogView {
         }
     }
 
-    /// The catalog as of its last change of epoch. Its ceiling is that of then: see
-    /// [`CatalogView::applied`].
+    /// Returns the catalog as of the last epoch change. Its ceiling may be stale; [`CatalogView::applied`] has the
+    /// current one.
     pub fn catalog(&self) -> Arc<Catalog> {
         self.lock().catalog.clone()
     }
 
-    /// Users and roles.
+    /// Returns the users and roles.
     pub fn accounts(&self) -> Arc<Accounts> {
         self.accounts.borrow().clone()
     }
 
-    /// Follows users and roles.
+    /// Subscribes to changes of users and roles.
     pub fn watch_accounts(&self) -> watch::Receiver<Arc<Accounts>> {
         self.accounts.subscribe()
     }
 
-    /// The position in the log up to which all is applied here.
+    /// Returns the locally applied log position and ceiling.
     pub fn applied(&self) -> Applied {
         self.lock().applied
     }
 
-    /// The cluster map; `None` before the cluster is initialized.
+    /// Returns the cluster map, or `None` before the cluster is initialized.
     pub fn map(&self) -> Option<Arc<ClusterMap>> {
         self.map.borrow().clone()
     }
 
-    /// Follows the cluster map. It changes exactly when the catalog's epoch does.
+    /// Subscribes to the cluster map, which changes exactly when the catalog's epoch does.
     pub fn watch_map(&self) -> watch::Receiver<Option<Arc<ClusterMap>>> {
         self.map.subscribe()
     }
 
-    /// The bytes of a map, made once for all who ask for the newest one.
+    /// Returns the encoding of a map. The newest map is encoded once for all requests.
     pub(crate) fn encoded(&self, map: &ClusterMap) -> Bytes {
         let known = self.lock().encoded.clone();
         match known {
@@ -98,7 +98,7 @@ impl CatalogView {
         }
     }
 
-    /// Shows readers what is in the engine now.
+    /// Publishes the state in the engine to readers.
     pub(crate) fn publish(&self, catalog: &Catalog, at: Position) {
         self.accounts.send_if_modified(|known| {
             let has_changed = known.version() != catalog.accounts().version();
@@ -120,12 +120,12 @@ impl CatalogView {
         }
         metrics::changing(catalog.under_way().replicas.len());
         let map = catalog.cluster_map();
-        // The catalog first: who is woken by the map reads a catalog that is as new.
+        // Publish the catalog first, so that a task woken by the map reads a catalog that is at least as new.
         self.lock().catalog = Arc::new(catalog.clone());
         self.map.send_replace(map.map(Arc::new));
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic under this lock")
+        self.state.lock().expect("the mutex is not poisoned")
     }
 }

@@ -1,5 +1,5 @@
-//! The work that vnodes and leaders have, as nodes report it, and since when it is shared unevenly. In the memory of the placement
-//! leader: the next one begins anew, and moves nothing for it in its first minutes.
+//! Tracks the reported load of vnodes and leaders, and how long it has been imbalanced. The state lives in the
+//! placement leader's memory, so a new leader starts empty and does no load-based rebalancing in its first minutes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,22 +10,23 @@ use caucus_ring::{GroupId, NodeId, Vnode};
 use crate::catalog::Catalog;
 use crate::planner::{self, VnodeLoad, Weights};
 
-/// Requests count as their mean over about so long.
+/// The time constant of the moving average of request rates.
 const MEAN_OVER: Duration = Duration::from_secs(600);
-/// Vnodes move for their weight when groups have been uneven for so long...
+/// The time for which groups must be imbalanced before vnodes move because of load.
 const UNEVEN_FOR: Duration = Duration::from_secs(600);
-/// ... and none has moved for so long.
+/// The cooldown between the last vnode move and a load-based rebalance.
 const REST: Duration = Duration::from_secs(3600);
-/// Leaders come to rest by themselves after a restart, or an operator wants them so for a moment.
+/// The time for which leaders must be imbalanced before a transfer. Leaders settle by themselves after a restart, and
+/// an operator may want a temporary imbalance.
 const LEADS_UNEVEN_FOR: Duration = Duration::from_secs(300);
-/// Between two leads that are handed over for that.
+/// The cooldown between leadership transfers for balancing.
 const LEADS_REST: Duration = Duration::from_secs(60);
-/// Vnodes stand still no longer for routing rules that are to come into force.
+/// The maximum time for which a routing rule change may freeze vnodes.
 const RULES_WITHIN: Duration = Duration::from_secs(3);
-/// Keys of one node that are remembered.
+/// The maximum number of hot keys tracked per node.
 const KEYS_MAX: usize = 32;
 
-/// See the module.
+/// The load statistics and imbalance timers of the placement leader.
 #[derive(Debug, Default)]
 pub(crate) struct Work {
     vnodes: BTreeMap<Vnode, Known>,
@@ -33,24 +34,24 @@ pub(crate) struct Work {
     uneven_since: Option<Duration>,
     moved_at: Option<Duration>,
     leads_uneven_since: Option<Duration>,
-    /// Routing rules that are to come into force, by their version, and since when vnodes stand still for them.
+    /// The version of the pending routing rules, and the time at which their timeout started.
     rules_since: Option<(u64, Duration)>,
-    /// Of the node that leads now.
+    /// The pending leadership transfer, with the node that is currently the leader.
     hand_over: Option<(NodeId, HandOver)>,
 }
 
-/// A vnode as the node that leads its group told it last.
+/// A vnode's load, as last reported by the leader of its group.
 #[derive(Debug)]
 struct Known {
     node: NodeId,
     heard: Duration,
     now: VnodeLoad,
-    /// With the mean of its requests.
+    /// The load with request rates replaced by their moving averages.
     mean: VnodeLoad,
 }
 
 impl Work {
-    /// Takes what a node says of the vnodes that it serves: of those that it doesn't name any more, nobody asks for anything.
+    /// Records the load of the vnodes that a node serves. A vnode that the node no longer lists counts as idle.
     pub(crate) fn take(&mut self, node: NodeId, load: &Load, now: Duration) {
         let told = load.vnodes.iter().filter_map(|told| {
             let vnode = Vnode(u16::try_from(told.vnode).ok()?);
@@ -84,7 +85,7 @@ impl Work {
         self.keys.insert(node, keys.collect());
     }
 
-    /// All that is known, for who looks for hot spots.
+    /// Returns all recorded load, for hot spot analysis.
     pub(crate) fn told(&self) -> Load {
         let vnodes = self.vnodes.iter().map(|(vnode, known)| Told {
             vnode: vnode.0.into(),
@@ -98,7 +99,7 @@ impl Work {
         }
     }
 
-    /// The directory of a vnode that is asked for most, if that is known.
+    /// Returns a vnode's most requested directory, if known.
     pub(crate) fn busiest(&self, vnode: Vnode) -> Option<&[u8]> {
         let keys = self.keys.values().flatten();
         let keys = keys.filter(|known| known.vnode == u32::from(vnode.0));
@@ -107,7 +108,7 @@ impl Work {
         Some(&most.key[..=end])
     }
 
-    /// The weights of all vnodes of a catalog.
+    /// Returns the weights of all vnodes in the catalog.
     pub(crate) fn weights(&self, catalog: &Catalog, ring: &caucus_ring::Ring) -> Weights {
         let means = self
             .vnodes
@@ -116,7 +117,7 @@ impl Work {
         Weights::new(ring, &means.collect(), catalog.groups().count())
     }
 
-    /// Whether vnodes should move because groups are uneven. To be asked again and again.
+    /// Whether vnodes should move because groups are imbalanced. Must be called periodically.
     pub(crate) fn is_due(&mut self, catalog: &Catalog, weights: &Weights, now: Duration) -> bool {
         let under_way = catalog.under_way();
         if !under_way.moves.is_empty() || !under_way.planned.is_empty() {
@@ -128,10 +129,10 @@ impl Work {
         since >= UNEVEN_FOR && !self.moved_at.is_some_and(rests)
     }
 
-    /// Whether a change of the routing rules takes too long. To be asked again and again.
+    /// Whether a routing rule change has timed out. Must be called periodically.
     pub(crate) fn are_rules_late(&mut self, catalog: &Catalog, now: Duration) -> bool {
         let under_way = catalog.under_way();
-        // Until vnodes that move have come to rest, nothing is done for it.
+        // The rule change makes no progress until vnode moves have finished, so that time does not count.
         let change = under_way
             .rules
             .change
@@ -145,7 +146,7 @@ impl Work {
         self.rules_since.is_some_and(waits)
     }
 
-    /// Looks whether a lead should go to another node. To be asked again and again.
+    /// Checks whether a leadership transfer would improve the balance. Must be called periodically.
     pub(crate) fn look_at_leads(
         &mut self,
         catalog: &Catalog,
@@ -166,7 +167,7 @@ impl Work {
         });
     }
 
-    /// The lead that a node should hand over, told once.
+    /// Returns the leadership transfer that a node should perform. Each transfer is returned once.
     pub(crate) fn advice(&mut self, node: NodeId, now: Duration) -> Option<HandOver> {
         let (_, hand_over) = self.hand_over.take_if(|(leader, _)| *leader == node)?;
         self.leads_uneven_since = Some((now + LEADS_REST).saturating_sub(LEADS_UNEVEN_FOR));
@@ -174,7 +175,7 @@ impl Work {
     }
 }
 
-/// Notes since when something is so; for how long.
+/// Tracks when a condition became true, and returns how long it has held.
 fn lasts(since: &mut Option<Duration>, is_so: bool, now: Duration) -> Duration {
     match is_so {
         true => now.saturating_sub(*since.get_or_insert(now)),
@@ -229,18 +230,18 @@ mod tests {
     }
 
     #[test]
-    fn requests_count_as_their_mean_whoever_leads() {
+    fn request_rate_is_averaged_across_leaders() {
         let (mut work, minute) = (Work::default(), Duration::from_secs(60));
         work.take(NodeId(1), &load(100.0), minute);
-        assert_eq!(mean(&work), Some(100.0), "there is nothing older");
-        // Another node leads, and one busy minute isn't much of the mean.
+        assert_eq!(mean(&work), Some(100.0), "the first sample is the average");
+        // Another node is the leader, and one busy minute barely moves the average.
         work.take(NodeId(2), &load(1000.0), 2 * minute);
         let busy = mean(&work).unwrap();
         assert!((150.0..200.0).contains(&busy), "{busy}");
-        // The first one knows nothing of it any more.
+        // The old leader no longer reports the vnode.
         work.take(NodeId(1), &Load::default(), 2 * minute);
         assert_eq!(mean(&work), Some(busy));
         work.take(NodeId(2), &Load::default(), 400 * minute);
-        assert_eq!(mean(&work), None, "nobody asks for it");
+        assert_eq!(mean(&work), None, "an idle vnode is dropped");
     }
 }

@@ -1,4 +1,4 @@
-//! One request at one group, attempt after attempt, until an answer or the end of its patience.
+//! The retry loop for one request to one group, which runs until a response, a final error or the deadline.
 
 use std::sync::Arc;
 
@@ -16,27 +16,27 @@ use crate::retry::{AttemptError, Retry, Step};
 use crate::route::Table;
 use crate::{Error, Router, slow, trace};
 
-/// The place of a request.
+/// The destination of a request.
 #[derive(Clone, Copy)]
 pub(crate) enum Target<'a> {
-    /// To the owner of the key, by the newest map at each attempt.
+    /// The owner of the key, resolved with the latest map on each attempt.
     Key(&'a Bytes),
-    /// To this group by this table: the request names vnodes of that map.
+    /// A fixed group in a fixed table, for a request that names vnodes of that map.
     Group(&'a Arc<Table>, GroupId),
 }
 
-/// A reason for a request at one group to end without an answer.
+/// The failure of a request to one group.
 pub(crate) enum RequestError {
-    /// For good.
+    /// A final error.
     Failed(Error),
-    /// A request for a fixed map needs a newer one; it has waited for that already.
+    /// A request bound to a fixed map needs a newer map. The router has already waited for one.
     Stale {
-        /// An attempt before may have been executed, whatever the next ones find.
+        /// Whether an earlier attempt may have been executed, regardless of later results.
         is_unknown: bool,
     },
 }
 
-/// An attempt under way.
+/// An in-flight attempt.
 pub(crate) struct Sent {
     pub(crate) table: Arc<Table>,
     pub(crate) group: GroupId,
@@ -44,7 +44,7 @@ pub(crate) struct Sent {
 }
 
 impl Router {
-    /// As [`run_target`](Self::run_target) for a target that follows the map.
+    /// Like [`run_target`](Self::run_target), for a target that is resolved with the latest map.
     pub(crate) async fn run(
         &self,
         target: Target<'_>,
@@ -59,11 +59,13 @@ impl Router {
         match done.await {
             Ok(reply) => Ok(reply),
             Err(RequestError::Failed(error)) => Err(error),
-            Err(RequestError::Stale { .. }) => unreachable!("only for a fixed map"),
+            Err(RequestError::Stale { .. }) => {
+                unreachable!("only a request bound to a fixed map can be stale")
+            }
         }
     }
 
-    /// Sends until there is an answer. `failed` is an attempt that has already failed.
+    /// Sends the request and retries until it gets a response. `failed` is an earlier attempt that has already failed.
     pub(crate) async fn run_target(
         &self,
         target: Target<'_>,
@@ -103,7 +105,7 @@ impl Router {
                 }
             };
             let is_ruled_out = is_ruled_out(&error);
-            // Few requests come here, and each would make room for it.
+            // This rare path is boxed to keep the common future small.
             let next = self.after_error(target, sent, error, &mut retry, deadline);
             wanted = Box::pin(next).await?;
             if is_ruled_out {
@@ -115,7 +117,7 @@ impl Router {
         }
     }
 
-    /// The same write by the routing rules of the newest map.
+    /// Returns the write with the routing rules version of the latest map.
     fn by_rules(&self, body: &RequestBody) -> RequestBody {
         let write = match body {
             RequestBody::Write(encoded) => Write::decode(encoded.clone()).ok(),
@@ -132,30 +134,30 @@ impl Router {
         RequestBody::Write(write.encode_to_vec().into())
     }
 
-    /// The version of the routing rules in the newest map.
+    /// Returns the routing rules version of the latest map.
     pub(crate) fn rules_version(&self) -> u64 {
         self.table()
             .map_or(0, |table| table.map().rules().version())
     }
 
-    /// For a planted bug: the same write under another id.
+    /// Returns the same write with a new request id, for a planted bug.
     fn renamed(&self, body: &RequestBody) -> RequestBody {
         let write = match body {
             RequestBody::Write(encoded) => Write::decode(encoded.clone()).ok(),
             _ => None,
         };
-        // One that a client named has that name.
+        // A write with an idempotency key keeps its id.
         let Some(write) = write.filter(|write| write.fingerprint == 0) else {
             return body.clone();
         };
         let ticket = self.begin(1);
         let id = Some(ticket.id(0));
-        // Never finished, or the group might refuse it for that.
+        // The ticket is never finished, because the group might reject a finished sequence number.
         std::mem::forget(ticket);
         RequestBody::Write(Write { id, ..write }.encode_to_vec().into())
     }
 
-    /// Chooses group and node and queues the request there.
+    /// Selects the group and node, and queues the request on that node's link.
     pub(crate) fn send(
         &self,
         target: Target<'_>,
@@ -203,7 +205,7 @@ impl Router {
         }
     }
 
-    /// The request as it is sent; the link fills in its number.
+    /// Builds the wire request. The link fills in the call number.
     pub(crate) fn request(
         &self,
         table: &Table,
@@ -229,7 +231,7 @@ impl Router {
         }
     }
 
-    /// Whether what came back is an answer. `now`: when it was asked for.
+    /// Classifies the result of an attempt as a reply or an error. `now` is the time at which the attempt was sent.
     pub(crate) fn judge(
         &self,
         sent: &Sent,
@@ -269,7 +271,7 @@ impl Router {
         Ok(reply)
     }
 
-    /// Learns from a failed attempt, waits if it must, and says where to send next.
+    /// Updates the leader hint after a failed attempt, backs off if necessary, and returns the node to try next.
     async fn after_error(
         &self,
         target: Target<'_>,
@@ -299,7 +301,7 @@ impl Router {
             }
             Step::Refresh(epoch, pause) => {
                 match used {
-                    // Which epoch brings it isn't said.
+                    // The error does not name the required epoch.
                     Some(used) if epoch == Epoch(0) => self.await_newer(used, pause).await,
                     _ => self.refresh(epoch, pause).await,
                 }
@@ -311,12 +313,13 @@ impl Router {
         }
     }
 
-    /// Whether a group was there and is gone, by the newest map: others have what was in it.
+    /// Returns whether the latest map shows the group as removed, with its data moved to other groups.
     pub(crate) fn is_gone(&self, group: GroupId) -> bool {
         self.table().is_some_and(|table| table.map().is_gone(group))
     }
 
-    /// Waits before a request for a fixed map is made anew by the newest one; an error: it is given up.
+    /// Backs off before a request bound to a fixed map is rebuilt with the latest map. Returns an error if the request
+    /// must not be retried.
     pub(crate) async fn pause_for_map(
         &self,
         failed: RequestError,
@@ -327,7 +330,7 @@ impl Router {
             RequestError::Failed(error) => return Err(error),
             RequestError::Stale { is_unknown } => retry.doubt(is_unknown),
         }
-        // It has waited for the map already; this counts the turn.
+        // The request has already waited for the map; this step counts the retry.
         match retry.step(AttemptError::NoGroup, Instant::now(), deadline) {
             Step::GiveUp(error) => return Err(error),
             Step::Refresh(_, pause) | Step::Pause(pause) => sleep(pause).await,
@@ -336,8 +339,8 @@ impl Router {
         Ok(())
     }
 
-    /// Waits for a map that is newer than the one that was used, and no longer than a pause takes. Maps are followed anyway:
-    /// to ask for one would only delay it.
+    /// Waits at most `pause` for a map newer than `used`. The router already subscribes to maps, so an explicit request
+    /// would only delay the update.
     pub(crate) async fn await_newer(&self, used: Epoch, pause: std::time::Duration) {
         tokio::select! {
             () = self.shared.maps.reach(Epoch(used.0 + 1)) => {}
@@ -345,7 +348,7 @@ impl Router {
         }
     }
 
-    /// Waits for a map of `epoch`; if there is one already, the group has only not got so far yet.
+    /// Waits for a map of `epoch`. If the router already has one, the group is lagging, and this only backs off.
     async fn refresh(&self, epoch: Epoch, pause: std::time::Duration) {
         let maps = &self.shared.maps;
         if maps.epoch() >= epoch {
@@ -360,12 +363,12 @@ impl Router {
     }
 }
 
-/// Whether the group has other routing rules than the request was made by.
+/// Returns whether the group rejected the request for its routing rules version.
 fn is_ruled_out(error: &AttemptError) -> bool {
     matches!(error, AttemptError::Failure(Failure::Rules))
 }
 
-/// Notes in the table what a failed attempt says of the group's leader; the node to try instead.
+/// Updates the group's leader hint from a failed attempt, and returns the node to try instead.
 pub(crate) fn learn(sent: &Sent, error: &AttemptError) -> Option<NodeId> {
     let group = sent.table.group(sent.group)?;
     match error {
@@ -383,8 +386,8 @@ pub(crate) fn learn(sent: &Sent, error: &AttemptError) -> Option<NodeId> {
             group.failed(sent.node);
             group.after(sent.node)
         }
-        // It may be a leader that lost its majority and doesn't know of the next one. Or the oracle
-        // is gone for all: then the other replica names this one again at once.
+        // The node may be a leader that has lost its quorum and does not know its successor. If the oracle is
+        // unavailable to all nodes instead, the next replica immediately redirects back to this one.
         AttemptError::Failure(Failure::Unavailable { .. }) => group.after(sent.node),
         AttemptError::Failure(
             Failure::Moved { .. }
@@ -404,7 +407,7 @@ pub(crate) fn learn(sent: &Sent, error: &AttemptError) -> Option<NodeId> {
     }
 }
 
-/// Counts an open operation out again.
+/// Decrements the gauge of open requests on drop.
 struct Open<'a>(&'a Router);
 
 impl Drop for Open<'_> {

@@ -1,8 +1,7 @@
-//! Many operations in one call: each is answered on its own.
+//! Batches: multiple operations in one call, each with its own result.
 //!
-//! What is independent goes out at once, the operations for one node together. Operations on one key
-//! keep their order: the second waits for the answer to the first, because a group takes what
-//! arrives at the same time in any order.
+//! Independent operations are sent concurrently, grouped by node. Operations on the same key keep their order: each
+//! waits for the response to the previous one, because a group may reorder concurrent requests.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -28,7 +27,7 @@ struct Prepared {
     key: Bytes,
     body: RequestBody,
     is_write: bool,
-    /// The operations of the batch on the same key that come before it.
+    /// The number of earlier operations on the same key in the batch.
     turn: usize,
 }
 
@@ -39,7 +38,7 @@ enum First {
 }
 
 impl Router {
-    /// Runs all operations; the answers are in their order.
+    /// Runs all operations and returns their results in request order.
     pub async fn batch(&self, ops: Vec<Op>, deadline: Instant) -> Vec<Result<OpAnswer, Error>> {
         let count = ops.len();
         let ticket = self.begin(count as u64);
@@ -56,7 +55,7 @@ impl Router {
         }
         answers
             .into_iter()
-            .map(|answer| answer.expect("each operation has one turn"))
+            .map(|answer| answer.expect("every operation runs in exactly one round"))
             .collect()
     }
 
@@ -72,8 +71,8 @@ impl Router {
         let ends = deadline.min(now + self.shared.options.attempt_timeout);
         let firsts = self.send_first(ops, &due, now, deadline);
         let mut again = Vec::new();
-        // Awaited one after the other: they run all the same, and an answer wakes this task only if
-        // it is the one that is waited for.
+        // The attempts are awaited sequentially. They still run concurrently, and only the awaited response wakes this
+        // task.
         for (at, first) in firsts {
             let (sent, error) = match first {
                 First::Failed(sent, error) => (sent, error),
@@ -98,7 +97,9 @@ impl Router {
             let done = self.run_target(target, &op.body, 0, retry, deadline, failed);
             let reply = done.await.map_err(|stop| match stop {
                 RequestError::Failed(error) => error,
-                RequestError::Stale { .. } => unreachable!("only for a fixed map"),
+                RequestError::Stale { .. } => {
+                    unreachable!("only a request bound to a fixed map can be stale")
+                }
             });
             let answer = match (&reply, &op.body) {
                 (Err(error), RequestBody::Write(encoded)) if error.is_stale_id() => {
@@ -113,13 +114,13 @@ impl Router {
         }
     }
 
-    /// Writes under another id what was refused for its stamp.
+    /// Retries a write with a new request id after its stamp was rejected as too old.
     async fn write_anew(&self, encoded: &Bytes, deadline: Instant) -> Result<OpAnswer, Error> {
-        let write = Write::decode(encoded.clone()).expect("it was encoded here");
+        let write = Write::decode(encoded.clone()).expect("the router encoded this write");
         Ok(OpAnswer::Written(self.write(write, None, deadline).await?))
     }
 
-    /// Sends each operation once, what is for one node together.
+    /// Sends the first attempt of each operation, grouped by node.
     fn send_first(
         &self,
         ops: &[Prepared],
@@ -228,7 +229,7 @@ fn answer_of(op: &Prepared, reply: Result<shard::Reply, Error>) -> Result<OpAnsw
     })
 }
 
-/// Counts open operations out again.
+/// Subtracts a batch from the gauge of open requests on drop.
 struct OpenMany<'a>(&'a Router, usize);
 
 impl Drop for OpenMany<'_> {

@@ -1,8 +1,7 @@
-//! Compaction: every group forgets what was replaced up to one revision.
+//! Compaction: every group discards its history up to one revision.
 //!
-//! Each group keeps its own mark in its log, so a compaction that was cut off has been made by some
-//! groups and not by others: readers of the past are refused by the former only, and asking again makes
-//! it whole.
+//! Each group records its own compacted revision in its log, so an interrupted compaction may cover only some groups.
+//! Only those groups reject historical reads, and a retry completes the compaction.
 
 use caucus_api::{RequestBody, shard};
 use caucus_ring::Revision;
@@ -14,8 +13,8 @@ use crate::retry::Retry;
 use crate::{Error, Outcome, Reason, Router};
 
 impl Router {
-    /// Lets all groups forget what was replaced or deleted up to a revision; reads below it are refused
-    /// from then on. Errors with [`Reason::Compacted`] if all of them had that behind them already, with
+    /// Discards history up to a revision in all groups. Reads below that revision are then rejected. Fails with
+    /// [`Reason::Compacted`] if all groups were already compacted that far, and with
     /// [`Reason::FutureRevision`] if the revision was never granted.
     pub async fn compact(&self, revision: Revision, deadline: Instant) -> Result<(), Error> {
         self.check_granted(revision, deadline).await?;
@@ -42,7 +41,7 @@ impl Router {
                     already = Some(error);
                 }
                 Err(RequestError::Failed(error)) => return Err(error),
-                // A group is asked by its number: there is no map that it could find too old.
+                // The request addresses a group by id and names no vnodes, so the group cannot reject its map as stale.
                 Err(RequestError::Stale { .. }) => return Err(no_map()),
             }
         }

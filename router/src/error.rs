@@ -1,21 +1,21 @@
-//! Reasons of the router to give a request up.
+//! Errors returned by the router.
 
-/// What is said of a key that others may only read, and whose value they may change.
-pub const NODE_OF_TREE: &str = "this is a node of ZooKeeper's clients: only they create and delete it; others may \
-    change its value, if its ACL lets everybody write, and delete a whole tree at once";
+/// The error message for a znode key, which other protocols may only read or update.
+pub const NODE_OF_TREE: &str = "this key is a znode: only ZooKeeper clients can create or delete it; other clients can update its \
+ value if its ACL allows anyone to write, or delete a whole tree at once";
 
-/// A request that was given up.
+/// A failed request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub struct Error {
-    /// The reason.
+    /// The cause of the failure.
     pub reason: Reason,
-    /// The fate of the request.
+    /// Whether the request may have been applied.
     pub outcome: Outcome,
 }
 
 impl Error {
-    /// Nothing can be asked of anybody yet.
+    /// Returns the error for a router that has no cluster map yet.
     pub(crate) fn no_map(outcome: Outcome) -> Error {
         Error {
             reason: Reason::Unavailable("there is no cluster map yet".to_owned()),
@@ -23,7 +23,7 @@ impl Error {
         }
     }
 
-    /// A key was to be attached to a lease that there isn't.
+    /// Returns the error for attaching a key to a lease that does not exist.
     pub(crate) fn lease_not_found() -> Error {
         Error {
             reason: Reason::LeaseNotFound,
@@ -31,7 +31,7 @@ impl Error {
         }
     }
 
-    /// The key lies where ZooKeeper's clients have their nodes.
+    /// Returns the error for a key in the ZooKeeper namespace.
     pub(crate) fn node_of_tree() -> Error {
         Error {
             reason: Reason::Invalid(NODE_OF_TREE.to_owned()),
@@ -39,16 +39,16 @@ impl Error {
         }
     }
 
-    /// Whether a write was refused only because its id is too old: under another one it may go on.
+    /// Returns whether a write was rejected only because its id is too old, so that it can be retried with a new id.
     pub(crate) fn is_stale_id(&self) -> bool {
         self.reason == Reason::Expired && self.outcome == Outcome::NotApplied
     }
 }
 
-/// The fate of a request that was given up.
+/// The outcome of a failed request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// It only reads.
+    /// The request was read-only.
     Read,
     /// The write has not been applied and will not be.
     NotApplied,
@@ -56,75 +56,74 @@ pub enum Outcome {
     Unknown,
 }
 
-/// A reason to let somebody not do something. The router doesn't ask who somebody is: those in front of it do.
+/// An authentication or authorization failure. The frontend raises these; the router does not check identities.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Denial {
-    /// Without a name nobody may do anything.
-    #[error("rights are checked here: sign in first")]
+    /// Authentication is enabled and the request has no credentials.
+    #[error("authentication is required: sign in first")]
     NotSignedIn,
     /// The common name of a valid client certificate is not the name of a user.
     #[error(
         "the common name `{0}` of the client certificate is not a user: create that user, or sign in first"
     )]
     UnknownCommonName(String),
-    /// It has ended, or the user is gone or has another password.
-    #[error("the token is not valid, or not any more: sign in again")]
+    /// The token has expired, or its user was deleted or changed the password.
+    #[error("the token is invalid or has expired: sign in again")]
     BadToken,
-    /// One of the two.
-    #[error("the user name or the password is wrong")]
+    /// The user name or the password is wrong.
+    #[error("invalid user name or password")]
     BadPassword,
-    /// Passwords take long to check.
-    #[error("too many are signing in: try again")]
+    /// Too many password checks, which are expensive, are in progress.
+    #[error("too many concurrent sign-ins: try again")]
     Crowded,
-    /// Whom, and what.
+    /// A permission is missing. The message names the principal and the operation.
     #[error("{0}")]
     NoRight(String),
 }
 
-/// A reason to give a request up.
+/// The cause of a failed request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Reason {
-    /// Whoever asks may not do it.
+    /// The caller is not authenticated or lacks a permission.
     #[error(transparent)]
     Denied(Denial),
-    /// Whoever asks has had all that they get for now, or there is as much as there may be; as with [`Denial`], the router doesn't
-    /// know.
+    /// A per-user limit or a quota is exceeded. As with [`Denial`], the frontend raises this error.
     #[error("{0}")]
     Limited(String),
     /// No quorum of a group has disk space for the write.
     #[error("{0}")]
     NoSpace(caucus_api::FullNodes),
-    /// Older than what the group remembers.
-    #[error("the request is older than what the group remembers")]
+    /// The request id is older than the group's deduplication window.
+    #[error("the request is older than the group's deduplication window")]
     Expired,
-    /// The asked-for revision does not exist yet.
+    /// The requested revision does not exist yet.
     #[error("the revision has not been granted yet")]
     FutureRevision,
-    /// The asked-for revision is compacted.
-    #[error("nothing below revision {revision} is kept")]
+    /// The requested revision is compacted.
+    #[error("history below revision {revision} has been compacted")]
     Compacted {
-        /// The lowest that can be read.
+        /// The lowest readable revision.
         revision: u64,
     },
-    /// The client gave this request the name of another one, which was executed.
-    #[error("this Idempotency-Key was given to another request before")]
+    /// The idempotency key belongs to a different request that was already executed.
+    #[error("this Idempotency-Key was already used for a different request")]
     NameTaken,
-    /// The lease that a key was to be attached to isn't there.
-    #[error("there is no such lease")]
+    /// The lease to attach the key to does not exist.
+    #[error("lease not found")]
     LeaseNotFound,
-    /// A transaction met an older one.
-    #[error("an older transaction is in the way")]
+    /// The transaction conflicted with an older one.
+    #[error("conflict with an older transaction")]
     Conflict,
-    /// It makes no sense to the group.
+    /// The group rejected the request as invalid.
     #[error("invalid request: {0}")]
     Invalid(String),
     /// Queues stayed full until the deadline.
     #[error("too many requests are waiting: {0}")]
     Busy(String),
-    /// Nobody could do it until the deadline; what the last attempt ended with.
-    #[error("no node could answer in time: {0}")]
+    /// No node could serve the request before the deadline. Holds the error of the last attempt.
+    #[error("no node could serve the request in time: {0}")]
     Unavailable(String),
-    /// It was under way when the deadline passed.
-    #[error("the deadline passed while the request was under way")]
+    /// The request was in flight when the deadline passed.
+    #[error("deadline exceeded while the request was in flight")]
     Deadline,
 }

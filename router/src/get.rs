@@ -1,4 +1,4 @@
-//! Reads of one key: as it is, as it was, and how it has changed.
+//! Single-key reads: the current value, a historical value and the change history.
 
 use bytes::Bytes;
 use caucus_api::shard::{self, Reply};
@@ -12,7 +12,7 @@ use crate::router::nonsense;
 use crate::{Error, Outcome, Read, Router};
 
 impl Router {
-    /// Reads a key, linearizably. `head`: the record without its value.
+    /// Reads a key linearizably. With `head`, the record is returned without its value.
     pub async fn get(
         &self,
         key: Bytes,
@@ -23,9 +23,9 @@ impl Router {
         self.get_at(key, head, None, at_least, deadline).await
     }
 
-    /// Reads a key as it was at a revision, or as it is. Errors with
-    /// [`Reason::FutureRevision`](crate::Reason::FutureRevision) if the revision was never granted, with
-    /// [`Reason::Compacted`](crate::Reason::Compacted) if it isn't kept any more.
+    /// Reads a key at a revision, or its current value. Fails with
+    /// [`Reason::FutureRevision`](crate::Reason::FutureRevision) if the revision was never granted, and with
+    /// [`Reason::Compacted`](crate::Reason::Compacted) if it is compacted.
     pub async fn get_at(
         &self,
         key: Bytes,
@@ -50,7 +50,7 @@ impl Router {
         read(reply)
     }
 
-    /// Reads a key, linearizably, and at the same moment another one of its vnode.
+    /// Reads a key linearizably, atomically with a second key in the same vnode.
     pub async fn get_beside(
         &self,
         key: Bytes,
@@ -73,7 +73,7 @@ impl Router {
         Ok((read(reply)?, beside.map(|beside| *beside)))
     }
 
-    /// Reads a key as it was at a revision, from any replica that has all up to there.
+    /// Reads a key at a revision from any replica that has caught up to that revision.
     pub async fn get_near(
         &self,
         key: Bytes,
@@ -98,8 +98,8 @@ impl Router {
         }
     }
 
-    /// The changes of a key below a revision (0: all), newest first, as far as they are kept; and the
-    /// revision up to which nothing is missing.
+    /// Returns the retained changes of a key below a revision (0 for all), newest first, and the revision up to which
+    /// the result is complete.
     pub async fn history(
         &self,
         key: Bytes,
@@ -123,7 +123,7 @@ impl Router {
     }
 }
 
-/// A reply to a get.
+/// Converts the reply to a get.
 pub(crate) fn read(reply: Reply) -> Result<Read, Error> {
     let revision = Revision(reply.revision);
     match reply.body {

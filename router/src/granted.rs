@@ -1,7 +1,7 @@
-//! The last revision that was granted, asked from the oracle once for all who wait.
+//! Fetches the last granted revision from the oracle, coalescing concurrent callers.
 //!
-//! An answer serves those who were there before it was asked for: who comes while one is under way waits
-//! for the next. So however many reads there are, one question of this router is open at a time.
+//! A response serves only the callers that arrived before its request was sent; later callers wait for the next
+//! request. A router therefore has at most one such request in flight, however many reads it serves.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,42 +17,42 @@ use tokio::time::{Instant, timeout_at};
 use crate::timeline::Timeline;
 use crate::{Error, Outcome, Reason, Router};
 
-/// The oracle grants no more at a time.
+/// The maximum number of revisions in one grant.
 const BLOCK_MAX: u64 = 1 << 20;
-/// Questions for them that are open at a time.
+/// The maximum number of concurrent block requests.
 const BLOCKS: usize = 64;
 
 type Waiting = oneshot::Sender<Result<Revision, Error>>;
 
-/// Those who wait, and the position of the oracle's replica when it answered last.
+/// The waiting callers, and the applied index of the oracle's replica in its last response.
 #[derive(Default)]
 pub(crate) struct Granted {
     waiting: Mutex<Queue>,
     applied: AtomicU64,
-    /// The revisions that had been granted at earlier times.
+    /// Samples of the last granted revision over time.
     pub(crate) timeline: Timeline,
 }
 
 #[derive(Default)]
 struct Queue {
-    /// A task asks, and takes those who wait when it is back.
+    /// Whether a task has a request in flight. That task serves the queued callers next.
     asking: bool,
     waiting: Vec<Waiting>,
 }
 
-/// The placement group, as far as this node has heard; all 0 before it has.
+/// The last known state of the placement group. All fields are 0 until this node has contacted the group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PlacementFacts {
-    /// The node that leads it.
+    /// The id of the leader's node.
     pub leader: u64,
-    /// Its term.
+    /// The leader's term.
     pub term: u64,
-    /// The entries that the leader had applied when it was asked last.
+    /// The leader's applied index in its last response.
     pub index: u64,
 }
 
 impl Router {
-    /// The last revision granted anywhere, confirmed by the oracle after this was called.
+    /// Returns the last revision granted in the cluster, confirmed by the oracle after this call began.
     pub async fn granted(&self, deadline: Instant) -> Result<Revision, Error> {
         let (told, answer) = oneshot::channel();
         let begins = {
@@ -65,19 +65,17 @@ impl Router {
         }
         match timeout_at(deadline, answer).await {
             Ok(Ok(answer)) => answer,
-            Ok(Err(_)) => Err(unavailable("the question was dropped".to_owned())),
-            Err(_) => Err(unavailable(
-                "the oracle has not answered in time".to_owned(),
-            )),
+            Ok(Err(_)) => Err(unavailable("the oracle request was dropped".to_owned())),
+            Err(_) => Err(unavailable("the oracle request timed out".to_owned())),
         }
     }
 
-    /// Lets the revisions up to one go by, so that whatever is written from now on has a higher one; the last that was granted. For a
-    /// store that takes the place of another one, whose clients have seen its revisions.
+    /// Skips all revisions up to `revision`, so that later writes get higher ones, and returns the last granted
+    /// revision. This lets the cluster replace another store whose revisions clients have already seen.
     pub async fn skip_to(&self, revision: Revision, deadline: Instant) -> Result<Revision, Error> {
         let mut last = self.granted(deadline).await?.0;
         while last < revision.0 {
-            // One confirmation serves all that are asked for together.
+            // One leadership confirmation covers all concurrent requests.
             let missing = (last..revision.0).step_by(BLOCK_MAX as usize);
             let blocks = missing
                 .take(BLOCKS)
@@ -89,7 +87,7 @@ impl Router {
         Ok(Revision(last))
     }
 
-    /// Lets so many revisions go by; the last of them.
+    /// Skips `count` revisions and returns the last of them.
     async fn skip(&self, count: u32, deadline: Instant) -> Result<u64, Error> {
         let question = PlacementRequestBody::Ask(Ask {
             count,
@@ -100,15 +98,14 @@ impl Router {
                 Ok(block.first + u64::from(block.count).saturating_sub(1))
             }
             Ok(_) => Err(unavailable(
-                "the oracle answered another question".to_owned(),
+                "unexpected response from the oracle".to_owned(),
             )),
             Err(error) => Err(unavailable(error.to_string())),
         }
     }
 
-    /// The placement group's state, as far as it is known. A new term is heard of without a question for it: from
-    /// the node's own replica, or with the answer to whatever the node asks the group; it has one question for the
-    /// map open always.
+    /// Returns the last known state of the placement group. A new term needs no dedicated request: the node learns it
+    /// from its own replica or from any response of the group, and a request for the map is always pending.
     pub fn placement_facts(&self) -> PlacementFacts {
         let leading = self.shared.placement.leading();
         PlacementFacts {
@@ -132,7 +129,7 @@ impl Router {
             let deadline = Instant::now() + self.options().timeout;
             let answer = self.ask_oracle(deadline).await;
             for waits in waiting {
-                // Who is gone has passed its deadline.
+                // A dropped receiver has passed its deadline.
                 let _ = waits.send(answer.clone());
             }
         }
@@ -141,7 +138,7 @@ impl Router {
     async fn ask_oracle(&self, deadline: Instant) -> Result<Revision, Error> {
         let last = self.last_granted(deadline).await?;
         self.note(&last);
-        // So that a read at it needn't ask whether it was granted.
+        // A read at this revision then needs no check that the revision was granted.
         self.saw(last.revision);
         Ok(Revision(last.revision))
     }
@@ -152,7 +149,7 @@ impl Router {
         match self.shared.placement.ask(question, deadline).await {
             Ok(PlacementResponseBody::LastGranted(last)) => Ok(last),
             Ok(_) => Err(unavailable(
-                "the oracle answered another question".to_owned(),
+                "unexpected response from the oracle".to_owned(),
             )),
             Err(error) => Err(unavailable(error.to_string())),
         }
@@ -169,7 +166,7 @@ impl Router {
 
     fn queue(&self) -> std::sync::MutexGuard<'_, Queue> {
         let waiting = &self.shared.granted.waiting;
-        waiting.lock().expect("no panic under this lock")
+        waiting.lock().expect("the mutex is not poisoned")
     }
 }
 

@@ -1,10 +1,10 @@
-//! Requests that clients name (`Idempotency-Key`): the same name and the same request are executed once.
+//! Idempotency keys (`Idempotency-Key`): a request repeated with the same key and content is executed once.
 
 use caucus_api::shard::RequestId;
 use caucus_ring::Revision;
 use xxhash_rust::xxh3::Xxh3;
 
-/// A client's name of a request, and what the request asks for.
+/// A client's idempotency key and a fingerprint of the request content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IdempotencyKey {
     id: u128,
@@ -12,8 +12,8 @@ pub struct IdempotencyKey {
 }
 
 impl IdempotencyKey {
-    /// `scope`: within which a name means one request; the home of the request must follow from it, so
-    /// that a name is looked for where it was kept. `content`: all else that the request asks for.
+    /// Creates a key. `name` identifies one request within `scope`. The scope must determine the request's home vnode,
+    /// so that a retry finds the stored key. `content` is the rest of the request.
     pub fn new(scope: &[&[u8]], name: &[u8], content: &[&[u8]]) -> IdempotencyKey {
         let mut id = Xxh3::new();
         for part in scope.iter().chain([&name]) {
@@ -25,7 +25,7 @@ impl IdempotencyKey {
         }
         IdempotencyKey {
             id: id.digest128(),
-            // 0 is a request without a name.
+            // 0 denotes a request without an idempotency key.
             fingerprint: fingerprint.digest().max(1),
         }
     }
@@ -38,18 +38,18 @@ impl IdempotencyKey {
         }
     }
 
-    /// The name in 32 hexadecimal digits.
+    /// Returns the key as 32 hexadecimal digits.
     pub fn hex(&self) -> String {
         format!("{:032x}", self.id)
     }
 
-    /// Of all that the request asks for; never 0.
+    /// Returns the fingerprint of the request content, which is never 0.
     pub fn fingerprint(&self) -> u64 {
         self.fingerprint
     }
 }
 
-/// With its length, so that no two lists of parts read the same.
+/// Hashes a part with a length prefix, so that different lists of parts never produce the same input.
 fn update(hash: &mut Xxh3, part: &[u8]) {
     hash.update(&(part.len() as u64).to_le_bytes());
     hash.update(part);
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_of_its_scope_and_content() {
+    fn id_depends_on_scope_and_fingerprint_on_content() {
         let name = |scope: &[&[u8]], content: &[&[u8]]| IdempotencyKey::new(scope, b"n", content);
         let first = name(&[b"PUT", b"/a"], &[b"body"]);
         assert_eq!(first, name(&[b"PUT", b"/a"], &[b"body"]));

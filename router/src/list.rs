@@ -1,4 +1,4 @@
-//! Listings: one question to each group that can hold keys of the range, one merged page.
+//! Listings: one request to each group that can hold keys of the range, merged into one page.
 
 use std::sync::Arc;
 
@@ -18,72 +18,73 @@ use crate::route::Table;
 use crate::router::nonsense;
 use crate::{Error, Outcome, ReadAhead, Router};
 
-/// No group's part of a page is smaller than this.
+/// The minimum byte budget for one group's part of a page.
 const GROUP_BYTES_MIN: usize = 64 << 10;
 
-/// The keys to list.
+/// The parameters of a listing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Listing {
     /// The first key.
     pub start: Bytes,
-    /// The first key after the range; empty: no end.
+    /// The exclusive end of the range. Empty means unbounded.
     pub end: Bytes,
-    /// Items of the page, folded ones included.
+    /// The maximum number of items in the page, including folded prefixes.
     pub limit: usize,
-    /// Records without their values.
+    /// Whether to omit values.
     pub keys_only: bool,
-    /// Keys that hold this after the first `prefix_length` bytes are folded; empty: none are.
+    /// Keys that contain this delimiter after the first `prefix_length` bytes are folded into a common prefix. Empty
+    /// disables folding.
     pub delimiter: Bytes,
-    /// The bytes of `start` that all keys have in common.
+    /// The length of the prefix of `start` that all keys share.
     pub prefix_length: usize,
-    /// As of this revision: one snapshot of all groups. `None`: as each group is.
+    /// The revision at which all groups are read as one snapshot. `None` reads the current state of each group.
     pub revision: Option<Revision>,
-    /// Only records within these bounds, whatever their keys.
+    /// Bounds that a record must satisfy, regardless of its key.
     pub filter: Option<Filter>,
-    /// Count all keys from `start` on, also those beyond the page and outside the filter.
+    /// Whether to count all keys from `start`, including those beyond the page or outside the filter.
     pub count: bool,
-    /// Nothing but the count.
+    /// Whether to return only the count.
     pub count_only: bool,
-    /// The hash of all records of the range as well.
+    /// Whether to also return the hash of all records in the range.
     pub hash: bool,
-    /// A key of the only vnode that has keys of the range, read at the same moment; empty: none.
+    /// An extra key to read atomically with the range, which must lie in the same single vnode. Empty means none.
     pub beside: Bytes,
-    /// With a revision: any replicas answer that have all up to there, without a majority.
+    /// Whether any replica that has caught up to `revision` may respond, without a quorum.
     pub near: bool,
-    /// For a caller that reads page after page at a revision, without a delimiter, a hash or a key beside the range.
+    /// A buffer for paginating at a fixed revision, without a delimiter, hash or extra key.
     pub read_ahead: Option<ReadAhead>,
 }
 
 /// A page of a listing.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Page {
-    /// In ascending order; folded prefixes have no record.
+    /// The items in ascending order. Folded prefixes have no record.
     pub items: Vec<Item>,
-    /// The beginning of the next page; `None`: this was the last.
+    /// The start of the next page, or `None` on the last page.
     pub next: Option<Bytes>,
-    /// All changes up to this revision are in what was read.
+    /// The page reflects all changes up to this revision.
     pub revision: Revision,
-    /// Keys of the range, if that was asked for.
+    /// The number of keys in the range, if requested.
     pub count: u64,
-    /// The bytes of all keys of the range and of their values, if nothing but the count was asked for.
+    /// The total size in bytes of the keys and values in the range, for a count-only listing.
     pub bytes: u64,
-    /// The sum of the hashes of all records of the range, if that was asked for.
+    /// The sum of the hashes of all records in the range, if requested.
     pub hash: u64,
-    /// The highest revision below which nothing can be read in some group that was asked.
+    /// The highest compacted revision among the groups that were read.
     pub compacted: Revision,
-    /// The record of the key that was to be read beside the range.
+    /// The record of the extra key that was read with the range.
     pub beside: Option<Box<Record>>,
 }
 
 impl Router {
-    /// Reads a page of a range, from all groups that can hold keys of it.
+    /// Reads one page of a range from all groups that can hold its keys.
     ///
-    /// Each group is read linearizably, but not all at one revision; so the page's revision is the
-    /// smallest of theirs: whoever goes on from there misses nothing. It is never below `at_least`, nor
-    /// below what the groups that were asked first showed. With a revision in the listing, all are read
-    /// as of that.
+    /// Each group is read linearizably, but the groups are not read at one revision. The page's revision is therefore
+    /// the lowest of theirs, so a client that resumes from it misses no change. It is never below `at_least`, or below
+    /// the revisions of the keys that the groups returned in the first round. If the listing has a revision, all groups
+    /// are read at that revision.
     ///
-    /// Boxed, so that it is compiled in this crate, and not in each one that calls it.
+    /// The future is boxed so that it is compiled in this crate rather than in each calling crate.
     pub fn list<'a>(
         &'a self,
         listing: &'a Listing,
@@ -119,9 +120,9 @@ impl Router {
         }
     }
 
-    /// Asks every group of the range. A group answers with its own highest revision, which may lie far
-    /// below what another one shows, and nothing says then that it is complete up to there: it is asked
-    /// once more, for an answer at or above that.
+    /// Queries every group of the range. Each group responds at its own highest revision, which may be far below a key
+    /// returned by another group. Such a response is not known to be complete up to that key's revision, so the group
+    /// is queried again with that revision as the minimum.
     async fn list_groups(
         &self,
         table: &Arc<Table>,
@@ -132,7 +133,7 @@ impl Router {
         let vnodes = table.map().route_range(&listing.start, &listing.end);
         let mut groups = table.map().split_by_group(&vnodes);
         if groups.is_empty() && listing.revision.is_some() {
-            // Whether that revision is kept is told even of a range that can't hold anything.
+            // A compacted revision must be reported even for an empty range.
             let any = table.groups().iter().find(|group| group.can_serve());
             groups.extend(any.map(|group| (group.id(), VnodeSet::new())));
         }
@@ -209,7 +210,7 @@ impl Router {
     }
 }
 
-/// The revision of the newest key that a group listed.
+/// Returns the highest modification revision among the keys that a group listed.
 fn newest_item(reply: &Reply) -> Option<u64> {
     let Some(ReplyBody::Listed(listed)) = &reply.body else {
         return None;

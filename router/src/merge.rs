@@ -1,23 +1,22 @@
-//! Pages of one listing, one from each group, merged into one page. Pure.
+//! Merges the per-group pages of a listing into one page. Performs no I/O.
 
 use bytes::Bytes;
 use caucus_api::range::prefix_end;
 use caucus_api::shard::{Item, Listed};
 
-/// Items in ascending order, and where the next page starts.
+/// Items in ascending order, and the start of the next page.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct Merged {
-    /// Keys with their records; folded prefixes without.
+    /// Keys with their records, and folded prefixes without a record.
     pub(crate) items: Vec<Item>,
-    /// The first key that the next page can hold; `None`: this was the last.
+    /// The first possible key of the next page, or `None` on the last page.
     pub(crate) next: Option<Bytes>,
 }
 
-/// Merges pages that each begin at the same start. A group whose page says `more` has said nothing
-/// of keys after its last item, so the merged page ends there at the latest. A prefix that several
-/// groups folded comes once.
+/// Merges pages that share a start key. A page with `more` set gives no information about keys after its last item, so
+/// the merged page ends there at the latest. A prefix folded by several groups appears once.
 ///
-/// `None`: a page promises more and holds nothing, which would never end.
+/// Returns `None` if an empty page has `more` set, because pagination would never terminate.
 pub(crate) fn merge(pages: Vec<Listed>, limit: usize) -> Option<Merged> {
     let mut certain: Option<Bytes> = None;
     for page in pages.iter().filter(|page| page.more) {
@@ -38,7 +37,7 @@ pub(crate) fn merge(pages: Vec<Listed>, limit: usize) -> Option<Merged> {
             .into_iter()
             .map(|page| page.items.into_iter())
             .collect();
-        // A handful of groups: looking at each head is faster than a heap of them.
+        // With few groups, a linear scan of the heads is faster than a heap.
         while items.len() <= limit {
             let heads = pages.iter().enumerate();
             let smallest = heads
@@ -68,7 +67,7 @@ pub(crate) fn merge(pages: Vec<Listed>, limit: usize) -> Option<Merged> {
     Some(Merged { items, next })
 }
 
-/// The first key after an item and all that is folded into it; `None` if there can be none.
+/// Returns the first key after an item and all keys folded into it, or `None` if no such key exists.
 fn after(item: &Item) -> Option<Bytes> {
     if item.record.is_some() {
         let mut key = item.key.to_vec();
@@ -83,7 +82,7 @@ mod tests {
     use super::*;
     use caucus_api::shard::Record;
 
-    /// `a b c/` is two keys and a folded prefix; a `+` at the end says that more follow.
+    /// Parses a page: `a b c/` is two keys and a folded prefix, and a trailing `+` sets `more`.
     fn page(text: &str) -> Listed {
         let mut words: Vec<&str> = text.split_whitespace().collect();
         let more = words.last() == Some(&"+");
@@ -124,14 +123,14 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_certain_after_a_page_that_has_more() {
+    fn merged_page_ends_at_the_first_truncated_page() {
         check(&["a b +", "c d"], 10, "a b", Some("b\0"));
         check(&["a e +", "b c +", "d"], 10, "a b c", Some("c\0"));
         assert_eq!(merge(vec![page("+"), page("a")], 10), None);
     }
 
     #[test]
-    fn a_prefix_folded_by_several_groups_comes_once() {
+    fn prefix_folded_by_several_groups_appears_once() {
         check(&["a/ b/", "a/ c"], 10, "a/ b/ c", None);
         check(&["a/ b/", "a/ c"], 2, "a/ b/", Some("b0"));
         check(&["a/ +", "a/ b"], 10, "a/", Some("a0"));

@@ -1,19 +1,19 @@
-//! The router's metrics: names, units, and handles that are looked up once.
+//! The router's metrics: names, units and cached handles.
 
 use metrics::{Counter, Gauge, counter, gauge};
 
 caucus_metrics::table! {
-    /// Attempts at data groups that failed, by reason
+    /// Failed attempts of requests to data groups, by reason
     ROUTER_RETRIES_TOTAL = describe_counter "caucus_router_retries_total" in Count by "reason";
-    /// Operations that wait for a data group
+    /// Operations waiting for a data group
     ROUTER_OPEN_REQUESTS = describe_gauge "caucus_router_open_requests" in Count;
     /// Epoch of the cluster map in use
     ROUTER_MAP_EPOCH = describe_gauge "caucus_router_map_epoch" in Count;
-    /// Watches that are open
+    /// Open watches
     ROUTER_WATCHES = describe_gauge "caucus_router_watches" in Count;
-    /// Times that a watch was too slow and had to read on by itself
+    /// Times a slow watch was demoted to catch up from history
     ROUTER_WATCHES_DEMOTED_TOTAL = describe_counter "caucus_router_watches_demoted_total" in Count;
-    /// Changes of keys that watches were told
+    /// Key change events delivered to watches
     ROUTER_WATCH_EVENTS_TOTAL = describe_counter "caucus_router_watch_events_total" in Count;
 }
 
@@ -37,7 +37,7 @@ impl RouterMetrics {
         }
     }
 
-    /// Not on the path of a request that goes well.
+    /// Counts a retry. The handle is not cached, because successful requests never take this path.
     pub(crate) fn retry(&self, reason: &'static str) {
         counter!(ROUTER_RETRIES_TOTAL, "reason" => reason).increment(1);
     }

@@ -1,18 +1,18 @@
-//! Reads that no majority is needed for: answered by replicas as of a revision, by this node's where it has one.
+//! Reads without a quorum: replicas serve them at a fixed revision, and local replicas are preferred.
 //!
 //! ```text
-//!  a round: G, the revision granted last ─▶ has each replica here all up to G? ─▶ G is the *common* revision
-//!  a read ─▶ the next round, or what the last one found if that comes too late ─▶ its groups as of that revision
+//!  round: G = last granted revision ─▶ has every local replica caught up to G? ─▶ G is the *common* revision
+//!  read ─▶ next round, or the previous result on timeout ─▶ read the groups at that revision
 //! ```
 //!
-//! All groups with a replica here take part in each round, whatever is read. So everybody is told of revisions at which
-//! this node can answer any question by itself afterwards, and they never go back: neither from one directory to another,
-//! nor when the majority is lost. What is read at one revision is one state (`caucus_shard`'s `reads::unconfirmed` says
-//! why), and as a round begins after the read, it has all that was acknowledged before, as long as the cluster is well.
+//! Every group with a local replica takes part in each round, whichever keys are read. Clients therefore see only
+//! revisions at which this node can later serve any read on its own. These revisions never decrease, either between
+//! directories or when the quorum is lost. A read at one revision is a consistent snapshot (see `reads::unconfirmed` in
+//! `caucus_shard`). Because the round begins after the read arrives, the read includes all previously acknowledged
+//! writes while the cluster is healthy.
 //!
-//! A group that stays behind for long doesn't hold back the others: they go on, and only what is read of it is as old as
-//! it is. Where no round has found anything yet and the oracle is away, the replicas are asked how far they are, and read at
-//! the lowest of their revisions.
+//! A group that lags for a long time does not hold back the others: only reads of that group are stale. If no round has
+//! succeeded yet and the oracle is unavailable, the router queries the replicas' revisions and reads at the lowest.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -31,52 +31,52 @@ use crate::retry::{AttemptError, Retry, Step};
 use crate::route::Table;
 use crate::{Error, Outcome, Router};
 
-/// A read waits so long for a round...
+/// The maximum time that a read waits for a round.
 const ROUND_WAIT: Duration = Duration::from_millis(250);
-/// ... and no round takes longer than this.
+/// The maximum duration of a round.
 const ROUND_MAX: Duration = Duration::from_secs(1);
-/// A group that was behind in so many rounds, one after the other, holds back no others...
+/// The number of consecutive rounds that a group may lag before it stops holding back the others.
 const BEHIND_MAX: u32 = 4;
-/// ... and is waited for no longer than this.
+/// The timeout for a group that has lagged for more rounds than that.
 const BEHIND_WAIT: Duration = Duration::from_millis(50);
-/// Another node has so long to answer, if there are more to ask.
+/// The timeout for a remote replica before the next one is tried.
 const ATTEMPT_MAX: Duration = Duration::from_millis(250);
 
-/// The findings of this node's rounds.
+/// The state and results of this node's rounds.
 #[derive(Default)]
 pub(crate) struct Near {
     found: watch::Sender<Found>,
     rounds: Mutex<Rounds>,
-    /// The greatest revision that was answered without a round.
+    /// The highest revision returned without a round.
     lowest: AtomicU64,
-    /// Somebody was sent to a majority instead, and so told of a revision that replicas may not have got to.
+    /// Whether a read fell back to a quorum, and so may have exposed a revision that the replicas have not reached.
     was_sent_on: AtomicBool,
 }
 
 #[derive(Default)]
 struct Rounds {
-    /// The number of rounds that have begun.
+    /// The number of started rounds.
     begun: u64,
     runs: bool,
-    /// Somebody waits for one that begins after now.
+    /// Whether a caller is waiting for a round that has not started yet.
     wanted: bool,
 }
 
-/// The last finding.
+/// The result of the last round.
 #[derive(Debug, Clone, Default)]
 struct Found {
-    /// Rounds that have ended.
+    /// The number of completed rounds.
     ended: u64,
-    /// The common revision; 0: there was none yet.
+    /// The common revision, or 0 if there is none yet.
     common: u64,
-    /// Groups that didn't get there in the last rounds: in how many, and the common revision before.
+    /// The lagging groups, each with the number of rounds that it has lagged and the common revision before that.
     behind: Arc<BTreeMap<GroupId, (u32, u64)>>,
-    /// The oracle has answered.
+    /// Whether the oracle responded.
     has_oracle: bool,
 }
 
 impl Found {
-    /// As of when these groups can be read.
+    /// Returns the revision at which these groups can be read.
     fn common_of(&self, groups: &[(GroupId, VnodeSet)]) -> u64 {
         let lost = groups
             .iter()
@@ -87,22 +87,22 @@ impl Found {
 }
 
 impl Router {
-    /// Whether the oracle answers, as a round finds that begins now.
+    /// Runs a new round and returns whether the oracle responded.
     pub async fn has_oracle(&self) -> bool {
         let number = self.begin_round();
-        // One that runs already comes before it.
+        // A round in progress must finish first.
         let until = Instant::now() + 3 * ROUND_MAX;
         let found = self.found(until, |found| found.ended >= number);
         found.await.has_oracle
     }
 
-    /// The same for who would rather have an old answer than wait.
+    /// Like `has_oracle`, but returns a stale result rather than waiting long.
     pub async fn had_oracle(&self) -> bool {
         self.round_soon().await.has_oracle
     }
 
-    /// The finding of a round that begins now, or what the last one found if that comes too late: at once if the
-    /// oracle is away.
+    /// Returns the result of a new round, or the previous result on timeout. Returns immediately if the oracle is
+    /// unavailable.
     async fn round_soon(&self) -> Found {
         let number = self.begin_round();
         let wait = match self.shared.near.found.borrow().common {
@@ -123,8 +123,9 @@ impl Router {
         found.borrow().clone()
     }
 
-    /// The revision at which ranges can be read without a majority, with [`Listing::near`](crate::Listing::near). `None`:
-    /// the leaders are of an earlier release and don't tell, or this node has just started: a majority is to be asked.
+    /// Returns the revision at which the ranges can be read without a quorum, using
+    /// [`Listing::near`](crate::Listing::near). Returns `None` if the caller must use a quorum read, because the
+    /// leaders run an earlier release that lacks support or this node has just started.
     pub async fn near_revision(
         &self,
         spans: &[Span],
@@ -134,7 +135,7 @@ impl Router {
         if found.common > 0 {
             let table = self.table();
             let groups = table.map_or_else(Vec::new, |table| groups_of(&table, spans));
-            // The first successful round may have begun before a read that was answered without one.
+            // The first successful round may have begun before a read that was served without one.
             let near = &self.shared.near;
             if near.was_sent_on.swap(false, Ordering::Relaxed) {
                 near.lowest.fetch_max(self.highest().0, Ordering::Relaxed);
@@ -151,8 +152,8 @@ impl Router {
         }
     }
 
-    /// The lowest revision up to which a replica of each group of some ranges has all. It never goes back, whichever
-    /// replicas answer.
+    /// Returns the lowest revision up to which one replica of each group of the ranges is complete. The result never
+    /// decreases, whichever replicas respond.
     pub async fn lowest_revision(
         &self,
         spans: &[Span],
@@ -181,7 +182,7 @@ impl Router {
         Ok(lowest.map_or(self.highest(), Revision))
     }
 
-    /// Asks the replicas of a group one after the other, the nearest first, until one answers by itself.
+    /// Tries the replicas of a group in order of proximity until one serves the request locally.
     pub(crate) async fn ask_any(
         &self,
         table: &Table,
@@ -209,7 +210,7 @@ impl Router {
                 overloaded.get_or_insert(node);
             }
         }
-        // No replica has room within a short attempt, so the listing queues at the nearest one for as long as its deadline allows.
+        // No replica had capacity within a short attempt, so the listing queues at the nearest one until its deadline.
         if let Some(node) = overloaded {
             failed = match self.ask_one(table, (group, node), body, deadline).await {
                 Ok(reply) => return Ok(reply),
@@ -246,7 +247,7 @@ impl Router {
         }
     }
 
-    /// The number of the next round; it begins as soon as no other runs.
+    /// Schedules a round, which starts as soon as no other is running, and returns its number.
     fn begin_round(&self) -> u64 {
         let mut rounds = self.shared.near.rounds();
         if std::mem::replace(&mut rounds.runs, true) {
@@ -271,7 +272,7 @@ impl Router {
         }
     }
 
-    /// One round.
+    /// Runs one round.
     async fn find(&self, deadline: Instant) -> Found {
         let before = self.shared.near.found.borrow().clone();
         let ended = before.ended + 1;
@@ -304,7 +305,7 @@ impl Router {
         for (group, known, asked) in join_all(asks).await {
             match asked {
                 Ok(_) => {}
-                // Its leader is of an earlier release.
+                // The group's leader runs an earlier release.
                 Err(AttemptError::Failure(Failure::Invalid(_))) => {
                     return Found { common: 0, ..found };
                 }
@@ -328,11 +329,11 @@ impl Router {
 
 impl Near {
     fn rounds(&self) -> MutexGuard<'_, Rounds> {
-        self.rounds.lock().expect("no panic under this lock")
+        self.rounds.lock().expect("the mutex is not poisoned")
     }
 }
 
-/// The groups that can hold keys of some ranges.
+/// Returns the groups that can hold keys of the ranges.
 fn groups_of(table: &Table, spans: &[Span]) -> Vec<(GroupId, VnodeSet)> {
     let mut vnodes = VnodeSet::new();
     for span in spans {
@@ -344,7 +345,7 @@ fn groups_of(table: &Table, spans: &[Span]) -> Vec<(GroupId, VnodeSet)> {
     table.map().split_by_group(&vnodes)
 }
 
-/// The answer to a caller after the last attempt.
+/// Converts the error of the last attempt into the caller's error.
 fn given_up(failed: AttemptError) -> Error {
     let now = Instant::now();
     match Retry::new(false, 0).step(failed, now, now) {

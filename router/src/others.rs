@@ -1,4 +1,4 @@
-//! The way of a data group to another one, for transactions over several.
+//! Requests from one data group to another, for cross-group transactions.
 
 use caucus_api::shard::{Reply, Txn, TxnDone};
 use caucus_api::{Failure, RequestBody};
@@ -10,8 +10,8 @@ use crate::retry::Retry;
 use crate::{Error, Outcome, Reason, Router};
 
 impl Router {
-    /// Asks the leader of a group, again until there is an answer or the deadline passes. What is asked
-    /// is sent as it is: it may arrive twice, and if it names vnodes, these are the sender's matter.
+    /// Sends a request to a group's leader and retries until a response or the deadline. The request is sent unchanged:
+    /// it may be delivered twice, and the sender is responsible for any vnodes that it names.
     pub async fn ask_group(
         &self,
         group: u32,
@@ -35,7 +35,7 @@ impl Router {
         }
     }
 
-    /// Executes a transaction that a group asks for.
+    /// Executes a transaction on behalf of a group.
     pub async fn transact_for_group(
         &self,
         txn: Txn,
@@ -49,14 +49,14 @@ impl Router {
 fn failure(error: Error) -> Failure {
     let unknown = error.outcome == Outcome::Unknown;
     match error.reason {
-        // Nobody who asks here is denied anything, or has a limit.
+        // Internal requests are not subject to permissions or limits.
         Reason::Denied(denial) => Failure::Invalid(denial.to_string()),
         Reason::Limited(why) => Failure::Invalid(why),
         Reason::NoSpace(nodes) => Failure::NoSpace(nodes),
         Reason::Expired => Failure::Expired,
         Reason::FutureRevision => Failure::FutureRevision,
         Reason::Compacted { revision } => Failure::Compacted { revision },
-        Reason::LeaseNotFound => Failure::Invalid("there is no such lease".to_owned()),
+        Reason::LeaseNotFound => Failure::Invalid("lease not found".to_owned()),
         Reason::Conflict => Failure::Conflict,
         Reason::NameTaken => Failure::NameTaken,
         Reason::Invalid(why) => Failure::Invalid(why),

@@ -11,8 +11,8 @@ use caucus_api::ReplyBody;
 use caucus_api::shard::Reply;
 use caucus_ring::{Epoch, GroupId};
 
-/// The buffer of one listing at a revision: the last reply of each group, at most a page in all. Between its pages, the listing
-/// may only advance its start, change its limit and stop counting.
+/// The buffer of one listing at a fixed revision. It holds the last reply of each group, at most one page in total.
+/// Between pages, the listing may only advance its start, change its limit or stop counting.
 #[derive(Debug, Clone, Default)]
 pub struct ReadAhead(Arc<Mutex<Replies>>);
 
@@ -32,7 +32,7 @@ impl PartialEq for ReadAhead {
 impl Eq for ReadAhead {}
 
 impl ReadAhead {
-    /// The rest of a group's last reply; `None` if the group must be asked.
+    /// Returns the remainder of a group's last reply, or `None` if the group must be queried.
     pub(crate) fn rest(&self, epoch: Epoch, group: GroupId, start: &Bytes) -> Option<Reply> {
         let mut replies = self.of(epoch);
         let reply = replies.groups.get_mut(&group)?;
@@ -48,7 +48,7 @@ impl ReadAhead {
     }
 
     fn of(&self, epoch: Epoch) -> MutexGuard<'_, Replies> {
-        let mut replies = self.0.lock().expect("no panic under this lock");
+        let mut replies = self.0.lock().expect("the mutex is not poisoned");
         if replies.epoch.replace(epoch) != Some(epoch) {
             replies.groups.clear();
         }

@@ -1,7 +1,8 @@
-//! Whether this router can serve.
+//! Readiness checks.
 //!
-//! [`Router::node_readiness`] is for load balancers and rollouts: the outage of one group must not take every node out of
-//! service. [`Router::readiness`] also requires a response from every group.
+//! [`Router::node_readiness`] is for load balancers and rollouts: the outage of one group must not take every node out
+//! of service.
+//! [`Router::readiness`] also requires a response from every group.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,43 +20,43 @@ use crate::retry::Retry;
 use crate::route::Table;
 use crate::{Router, slow};
 
-/// An answer this young needs no other.
+/// A group that has responded within this time is not probed.
 const ANSWER_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// Whether requests can be served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Readiness {
-    /// By all groups.
+    /// The required groups are serving.
     Ready,
     /// There is no cluster map yet.
     NoMap,
     /// The map has no data groups yet.
     NoGroups,
-    /// These groups are not active or do not answer.
+    /// These groups are inactive or do not respond.
     Silent(Vec<GroupId>),
     /// The node's replicas have not caught up since it started.
     CatchingUp,
-    /// By others: this node is about to stop.
+    /// This node is shutting down, so clients should use other nodes.
     Leaving,
 }
 
 impl Readiness {
-    /// In words, what is missing for it.
+    /// Returns the reason why the router is not ready, if any.
     pub fn missing(&self) -> Option<&'static str> {
         match self {
             Readiness::Ready => None,
             Readiness::NoMap => Some("there is no cluster map yet"),
             Readiness::NoGroups => Some("there are no data groups yet"),
-            Readiness::Silent(_) => Some("some groups do not answer"),
+            Readiness::Silent(_) => Some("some groups are not responding"),
             Readiness::CatchingUp => Some("the replicas of this node have not caught up"),
-            Readiness::Leaving => Some("the node is about to stop"),
+            Readiness::Leaving => Some("the node is shutting down"),
         }
     }
 }
 
 impl Router {
-    /// From now on this router isn't ready, and asks its clients to come back by another connection. It serves whoever
-    /// comes nevertheless.
+    /// Starts draining: the router reports that it is not ready and tells clients to reconnect, but still serves
+    /// requests.
     pub fn leave(&self) {
         self.shared.is_leaving.store(true, Ordering::Relaxed);
     }
@@ -65,7 +66,7 @@ impl Router {
         self.shared.is_leaving.load(Ordering::Relaxed)
     }
 
-    /// The router is not ready while the replicas of its node catch up.
+    /// Sets whether the node's replicas are catching up. The router is not ready while they are.
     pub fn set_catching_up(&self, is_catching_up: bool) {
         (self.shared.is_catching_up).store(is_catching_up, Ordering::Relaxed);
     }
@@ -119,7 +120,7 @@ impl Router {
         }
     }
 
-    /// Sends a group the cheapest read.
+    /// Sends the cheapest possible read to a group.
     async fn probe(
         &self,
         table: &Arc<Table>,
@@ -150,7 +151,7 @@ enum Required {
     AnyGroup,
 }
 
-/// Some vnode of a group; none if it owns none.
+/// Returns one vnode of the group, or an empty set if it owns none.
 fn owned_vnode(table: &Table, group: GroupId) -> VnodeSet {
     let mut owned = table.map().ring().iter();
     let first = owned.find(|vnode| table.map().owner(*vnode) == group);

@@ -1,7 +1,7 @@
-//! Compaction without being asked: how much of the past is kept.
+//! Automatic compaction and its retention policy.
 //!
-//! Off unless one of its limits is set, as in etcd. One node acts, the one that leads the placement group;
-//! the others follow, so that whoever leads next knows how old revisions are.
+//! As in etcd, it is disabled unless a limit is set. Only the node that leads the placement group compacts. The other
+//! nodes sample revisions too, so that the next leader knows their age.
 
 use std::time::Duration;
 
@@ -12,25 +12,25 @@ use tokio::time::{Instant, sleep};
 use crate::timeline::{AgeLookup, Timeline};
 use crate::{Reason, Router};
 
-/// Between two looks, and between two samples of the age.
+/// The maximum interval between compaction checks, which also sample the current revision.
 const TURN_MAX: Duration = Duration::from_secs(60);
 const TURN_MIN: Duration = Duration::from_secs(1);
-/// Looks in the time that is kept: so much more may be kept than asked for.
+/// The number of checks per retention period. History may be retained for one interval longer than configured.
 const TURNS: u32 = 20;
-/// One compaction.
+/// The timeout of one compaction.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// The part of the past that is kept: what either limit keeps.
+/// The history retention policy. A revision is kept if either limit retains it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Retention {
-    /// So many revisions below the newest; 0: no limit of this kind.
+    /// The number of revisions to keep below the latest. 0 disables this limit.
     pub revisions: u64,
-    /// Records that were replaced within this time; zero: no limit of this kind.
+    /// How long superseded records are kept. Zero disables this limit.
     pub age: Duration,
 }
 
 impl Retention {
-    /// Whether anything is to be compacted at all.
+    /// Returns whether automatic compaction is enabled.
     pub fn is_on(&self) -> bool {
         self.revisions > 0 || !self.age.is_zero()
     }
@@ -60,7 +60,7 @@ impl Retention {
 }
 
 impl Router {
-    /// Compacts as `keeps` says while this node leads the placement group; runs until it is dropped.
+    /// Compacts according to `keeps` while this node leads the placement group. Runs until the future is dropped.
     pub fn compact_by(self, keeps: Retention, own: NodeId) -> BoxFuture<'static, ()> {
         Box::pin(self.compact_all(keeps, own))
     }
@@ -82,10 +82,10 @@ impl Router {
             }
             match self.compact(due, deadline).await {
                 Ok(()) => tracing::info!(revision = due.0, "compacted"),
-                // By hand, or by the leader before.
+                // Already compacted, manually or by the previous leader.
                 Err(error) if matches!(error.reason, Reason::Compacted { .. }) => {}
                 Err(error) => {
-                    tracing::warn!(%error, revision = due.0, "compaction is tried again");
+                    tracing::warn!(%error, revision = due.0, "compaction failed; will retry");
                     continue;
                 }
             }
@@ -98,14 +98,14 @@ impl Router {
 mod tests {
     use super::*;
 
-    /// [`Retention::due`] on a timeline of its own.
+    /// Returns [`Retention::due`] bound to a new timeline.
     fn retention(revisions: u64, age: u64) -> impl Fn(Instant, Revision) -> Option<Revision> {
         let (age, timeline) = (Duration::from_secs(age), Timeline::default());
         move |now, newest| Retention { revisions, age }.due(&timeline, now, newest)
     }
 
     #[test]
-    fn by_count() {
+    fn retention_by_count() {
         let now = Instant::now();
         let due = retention(100, 0);
         assert_eq!(due(now, Revision(100)), None);
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn by_age_what_is_known_to_be_old_goes() {
+    fn retention_by_age_compacts_only_revisions_known_to_be_old() {
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
         let due = retention(0, 60);
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_limits_each_keeps() {
+    fn history_is_kept_if_either_limit_retains_it() {
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
         let due = retention(100, 60);

@@ -1,8 +1,7 @@
-//! The decision after an attempt that failed. Pure: time comes in, a decision comes out.
+//! The retry policy: a pure function of the error and the current time.
 //!
-//! Reads and writes alike are safe to send again, because a write carries the same request id each
-//! time. What differs is the end: a write that is given up after an attempt that may have been
-//! received has an unknown outcome, whatever later attempts said.
+//! Both reads and writes are safe to retry, because a write carries the same request id on each attempt. They differ on
+//! failure: if any attempt of a write may have been received, its outcome is unknown, whatever later attempts returned.
 
 use std::time::Duration;
 
@@ -15,59 +14,59 @@ use tokio::time::Instant;
 
 use crate::{Error, Outcome, Reason};
 
-/// The first pause; each next one is twice as long.
+/// The initial backoff, which doubles on each retry.
 const PAUSE_MIN: Duration = Duration::from_millis(4);
-/// The longest pause.
+/// The maximum backoff.
 const PAUSE_MAX: Duration = Duration::from_millis(128);
-/// Attempts without a pause between them: enough to see each replica of a group.
+/// The maximum number of consecutive attempts without backoff, enough to try each replica of a group.
 const REDIRECTS_MAX: u32 = 4;
 
 /// The failure of an attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum AttemptError {
-    /// The node said why.
+    /// The node returned an error.
     Failure(Failure),
-    /// The way to the node failed.
+    /// The transport failed.
     Call(CallError),
-    /// Nothing came back in the time of one attempt.
+    /// The attempt timed out.
     NoAnswer,
-    /// There is no cluster map yet, or no group of it serves the key.
+    /// There is no cluster map yet, or no group in it serves the key.
     NoGroup,
 }
 
-/// The next step.
+/// The action to take after a failed attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Send again at once, to the named node or to the next replica.
+    /// Retry immediately, on the given node or the next replica.
     Redirect(Option<NodeId>),
-    /// Send again when a map of this epoch is there, and not later than after this pause.
+    /// Retry when a map of this epoch arrives, or after this backoff at the latest.
     Refresh(Epoch, Duration),
-    /// Send again after this pause.
+    /// Retry after this backoff.
     Pause(Duration),
-    /// Answer so.
+    /// Fail with this error.
     GiveUp(Error),
 }
 
-/// The history of one request.
+/// The retry state of one request.
 #[derive(Debug, Clone)]
 pub(crate) struct Retry {
     is_write: bool,
-    /// Makes pauses of requests that failed together differ.
+    /// The jitter seed, which spreads out the retries of requests that failed together.
     seed: u64,
     pauses: u32,
     redirects: u32,
-    /// An attempt may have been received and has no answer.
+    /// Whether an attempt may have been received without a response.
     unknown: bool,
-    /// The reason to tell of, if the deadline passes while nothing comes back.
+    /// The reason to report if the deadline passes without another response.
     seen: Option<Reason>,
-    /// The last failure only named the leader.
+    /// Whether the last failure was only a redirect to the leader.
     is_redirected: bool,
-    /// Of a write that may change nothing.
+    /// How the write may be skipped if it is a no-op.
     sparing: Sparing,
 }
 
 impl Retry {
-    /// A request that has not been sent yet.
+    /// Creates the state for a request that has not been sent yet.
     pub(crate) fn new(is_write: bool, seed: u64) -> Retry {
         Retry {
             is_write,
@@ -81,14 +80,14 @@ impl Retry {
         }
     }
 
-    /// The same of a write that needn't be executed if it would change nothing.
+    /// Allows the write to be skipped if it would change nothing.
     #[must_use]
     pub(crate) fn with_sparing(self, sparing: Sparing) -> Retry {
         Retry { sparing, ..self }
     }
 
-    /// The parts that the next attempt may spare: nothing once the write may have been executed, as it would then
-    /// find what it has changed itself.
+    /// Returns the no-op skipping mode for the next attempt. Skipping is disabled once the write may have been
+    /// executed, because the check would then see the write's own changes.
     pub(crate) fn sparing(&self) -> Sparing {
         match self.unknown {
             true => Sparing::Not,
@@ -96,12 +95,12 @@ impl Retry {
         }
     }
 
-    /// Whether an attempt may have been received and has no answer.
+    /// Returns whether an attempt may have been received without a response.
     pub(crate) fn is_unknown(&self) -> bool {
         self.unknown
     }
 
-    /// Takes over what another one of the same request knows of that.
+    /// Merges in the unknown-outcome flag from another retry state of the same request.
     pub(crate) fn doubt(&mut self, is_unknown: bool) {
         self.unknown |= is_unknown;
     }
@@ -111,7 +110,7 @@ impl Retry {
         self.seen = None;
     }
 
-    /// Decides after a failed attempt.
+    /// Returns the action to take after a failed attempt.
     pub(crate) fn step(&mut self, error: AttemptError, now: Instant, deadline: Instant) -> Step {
         self.unknown |= may_have_been_applied(&error);
         if let Some(reason) = final_reason(&error) {
@@ -124,9 +123,9 @@ impl Retry {
         );
         let was_redirected = std::mem::replace(&mut self.is_redirected, names_leader);
         match error {
-            // The group has a leader, and it is slow.
+            // The group has a leader, but the leader is slow.
             AttemptError::NoAnswer if was_redirected => self.seen = None,
-            // A slow answer is no news about the group: what was seen before stays.
+            // A timeout gives no information about the group, so the previous reason is kept.
             AttemptError::NoAnswer => {}
             AttemptError::Failure(_) | AttemptError::Call(_) | AttemptError::NoGroup => {
                 self.seen = Some(reason(&error));
@@ -143,7 +142,7 @@ impl Retry {
                 Step::Refresh(Epoch(epoch), self.next_pause())
             }
             AttemptError::NoGroup => Step::Refresh(Epoch(1), self.next_pause()),
-            // Which epoch brings the rules isn't said; the map is followed anyway.
+            // The error does not name the epoch of the rules, but the router already subscribes to maps.
             AttemptError::Failure(Failure::Rules) => Step::Refresh(Epoch(0), self.next_pause()),
             AttemptError::Failure(_) | AttemptError::Call(CallError::Busy { .. }) => {
                 Step::Pause(self.next_pause())
@@ -169,7 +168,7 @@ impl Retry {
         Step::Pause(self.next_pause())
     }
 
-    /// Half of the pause is certain, half is chance.
+    /// Returns the next backoff, of which half is fixed and half is random jitter.
     fn next_pause(&mut self) -> Duration {
         let whole = PAUSE_MIN
             .saturating_mul(1 << self.pauses.min(16))
@@ -192,7 +191,7 @@ impl Retry {
 }
 
 impl AttemptError {
-    /// One of a few words, for metrics.
+    /// Returns a low-cardinality metric label.
     pub(crate) fn label(&self) -> &'static str {
         match self {
             AttemptError::Failure(failure) => match failure {
@@ -258,7 +257,7 @@ fn final_reason(error: &AttemptError) -> Option<Reason> {
     }
 }
 
-/// The reason for the caller if the deadline passes after this.
+/// Returns the reason to report if the deadline passes after this error.
 fn reason(error: &AttemptError) -> Reason {
     match error {
         AttemptError::Failure(Failure::Busy(what)) => Reason::Busy(what.clone()),

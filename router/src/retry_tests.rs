@@ -22,14 +22,14 @@ fn not_leader(leader: Option<u32>) -> AttemptError {
     AttemptError::Failure(Failure::NotLeader { leader })
 }
 
-/// The first decision of a fresh request with plenty of time.
+/// Returns the first decision for a new request with a distant deadline.
 fn first(error: AttemptError) -> Step {
     let now = Instant::now();
     Retry::new(true, 1).step(error, now, now + Duration::from_secs(5))
 }
 
 #[tokio::test]
-async fn the_first_error_decides_so() {
+async fn first_error_determines_the_retry_step() {
     assert_eq!(first(not_leader(Some(3))), Step::Redirect(Some(NodeId(3))));
     assert_eq!(first(not_leader(None)), Step::Redirect(None));
     assert_eq!(first(unreachable()), Step::Redirect(None));
@@ -55,7 +55,7 @@ async fn the_first_error_decides_so() {
 }
 
 #[tokio::test]
-async fn final_failures_end_at_once_with_a_known_outcome() {
+async fn final_errors_fail_immediately_with_a_known_outcome() {
     for (failure, reason) in [
         (
             Failure::NoSpace(Default::default()),
@@ -80,7 +80,7 @@ async fn final_failures_end_at_once_with_a_known_outcome() {
     }
 }
 
-/// The outcome of a write after these errors, the last of them at the deadline.
+/// Returns the result of a request after these errors, the last of which occurs at the deadline.
 fn outcome(is_write: bool, errors: &[AttemptError]) -> (Reason, Outcome) {
     let now = Instant::now();
     let mut retry = Retry::new(is_write, 1);
@@ -89,7 +89,7 @@ fn outcome(is_write: bool, errors: &[AttemptError]) -> (Reason, Outcome) {
         let step = retry.step(error.clone(), now, now + Duration::from_secs(5));
         assert!(!matches!(step, Step::GiveUp(_)), "{error:?}");
     }
-    // A redirect at the deadline is taken, and its attempt ends without an answer.
+    // A redirect at the deadline is followed, and that attempt times out.
     match retry.step(last.clone(), now, now) {
         Step::GiveUp(error) => (error.reason, error.outcome),
         step => panic!("{step:?}"),
@@ -124,7 +124,7 @@ async fn an_attempt_that_may_have_been_received_makes_the_outcome_unknown() {
 }
 
 #[tokio::test]
-async fn the_reason_is_what_was_seen_of_the_group() {
+async fn reason_reflects_the_last_error_from_the_group() {
     assert_eq!(outcome(true, &[AttemptError::NoAnswer]).0, Reason::Deadline);
     for errors in [
         vec![unreachable(), AttemptError::NoAnswer],
@@ -140,7 +140,7 @@ async fn the_reason_is_what_was_seen_of_the_group() {
 }
 
 #[tokio::test]
-async fn redirects_are_bounded_and_pauses_grow_to_a_limit() {
+async fn redirects_are_bounded_and_backoff_is_capped() {
     let now = Instant::now();
     let deadline = now + Duration::from_secs(5);
     let mut retry = Retry::new(true, 42);
@@ -161,12 +161,15 @@ async fn redirects_are_bounded_and_pauses_grow_to_a_limit() {
     let last = *pauses.last().expect("some");
     assert!(last >= PAUSE_MAX / 2 && last <= PAUSE_MAX);
     let other = Retry::new(true, 43).next_pause();
-    assert_ne!(other, pauses[0], "pauses of two requests differ");
+    assert_ne!(
+        other, pauses[0],
+        "two requests must have different backoffs"
+    );
 }
 
-/// Else a write would find what it has changed itself, and say that there was nothing to do.
+/// Otherwise a retried write would see its own changes and report a no-op.
 #[tokio::test]
-async fn nothing_is_spared_once_a_write_may_have_been_executed() {
+async fn no_op_skipping_stops_once_a_write_may_have_been_executed() {
     let now = Instant::now();
     let deadline = now + Duration::from_secs(5);
     let mut retry = Retry::new(true, 1).with_sparing(Sparing::Guess);
@@ -181,13 +184,13 @@ async fn nothing_is_spared_once_a_write_may_have_been_executed() {
 }
 
 #[test]
-fn what_an_attempt_by_an_older_map_may_have_done_is_not_forgotten() {
+fn unknown_outcome_is_kept_across_map_changes() {
     let now = Instant::now();
     for is_unknown in [false, true] {
         let mut retry = Retry::new(true, 1);
         retry.doubt(is_unknown);
         let Step::GiveUp(error) = retry.step(AttemptError::NoGroup, now, now) else {
-            panic!("there is no time left");
+            panic!("the request must fail at its deadline");
         };
         let expected = match is_unknown {
             true => Outcome::Unknown,

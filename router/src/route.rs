@@ -1,4 +1,4 @@
-//! From key to node: a cluster map with the ways to its nodes and what is known of leaders.
+//! The routing table: a cluster map with links to its nodes and leader hints.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -6,29 +6,29 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use caucus_client::{NodeHandle, NodeLinks};
 use caucus_ring::{ClusterMap, Epoch, Group, GroupId, NodeId};
 
-/// All that routing needs, made once for each map. What changes between maps is in atomics.
+/// The routing state, built once per map. State that changes between maps is kept in atomics.
 pub(crate) struct Table {
     map: Arc<ClusterMap>,
-    /// As in the map, sorted by id.
+    /// The groups of the map, sorted by id.
     groups: Vec<GroupRoute>,
     /// Nodes with replicas, sorted by id.
     nodes: Vec<(NodeId, NodeHandle)>,
     local: Option<NodeId>,
 }
 
-/// One group, as the router knows it.
+/// The router's view of one group.
 pub(crate) struct GroupRoute {
     id: GroupId,
     can_serve: bool,
     replicas: Vec<NodeId>,
-    /// The node that led last; 0 if none is known.
+    /// The last known leader, or 0 if there is none.
     leader: AtomicU32,
-    /// The time of the group's last answer, in milliseconds of the router's life; 0 for never.
+    /// The time of the group's last response in milliseconds since the router started, or 0 for never.
     answered_ms: AtomicU64,
 }
 
 impl Table {
-    /// Leaders known before stay known.
+    /// Builds the table for a map, keeping the leader hints of `before`.
     pub(crate) fn new(map: Arc<ClusterMap>, links: &NodeLinks, before: Option<&Table>) -> Table {
         let groups: Vec<GroupRoute> = map
             .groups()
@@ -38,7 +38,7 @@ impl Table {
                 GroupRoute {
                     id: group.id,
                     can_serve: group.state.can_serve(),
-                    // Who only joins lacks what is asked for.
+                    // Learners may lack the requested data.
                     replicas: voters(group),
                     leader: AtomicU32::new(known.map_or(0, |known| known.leader_number())),
                     answered_ms: AtomicU64::new(known.map_or(0, GroupRoute::answered_ms)),
@@ -74,20 +74,19 @@ impl Table {
         &self.groups
     }
 
-    /// A data group by its id.
+    /// Returns the data group with this id.
     pub(crate) fn group(&self, id: GroupId) -> Option<&GroupRoute> {
         let found = self.groups.binary_search_by_key(&id, |group| group.id);
         found.ok().map(|index| &self.groups[index])
     }
 
-    /// The group that a key is in, if there is one that serves.
+    /// Returns the group that owns a key, if that group is serving.
     pub(crate) fn route(&self, key: &[u8]) -> Option<&GroupRoute> {
         let (_, owner) = self.map.locate(key);
         self.group(owner).filter(|group| group.can_serve)
     }
 
-    /// The node to send to next. `wanted` is a node that was named, or the one after a node that
-    /// failed.
+    /// Returns the node to try next. `wanted` is a redirect target, or the replica after one that failed.
     pub(crate) fn pick(
         &self,
         group: &GroupRoute,
@@ -97,13 +96,13 @@ impl Table {
         if let Some(found) = known.and_then(|node| self.node(node)) {
             return Some(found);
         }
-        // Nobody is known to lead. A replica in this process names the leader at no cost.
+        // The leader is unknown. A local replica can redirect without a network round trip.
         let local = self.local.filter(|node| group.replicas.contains(node));
         let first = local.or_else(|| group.replicas.first().copied());
         first.and_then(|node| self.node(node))
     }
 
-    /// The nodes with a replica of a group: this one, the leader, the others.
+    /// Returns the nodes that hold a replica of the group: the local node, then the leader, then the rest.
     pub(crate) fn nearest(&self, group: GroupId) -> Vec<NodeId> {
         let Some(group) = self.group(group) else {
             return Vec::new();
@@ -118,7 +117,7 @@ impl Table {
         nodes
     }
 
-    /// The groups with a replica in this process, and this node.
+    /// Returns the groups with a local replica, each paired with the local node's id.
     pub(crate) fn local_replicas(&self) -> impl Iterator<Item = (GroupId, NodeId)> + '_ {
         let here = self.groups.iter().filter(|group| group.can_serve);
         here.filter_map(|group| {
@@ -151,7 +150,7 @@ impl GroupRoute {
         self.can_serve
     }
 
-    /// The node that led last.
+    /// Returns the last known leader.
     pub(crate) fn leader(&self) -> Option<NodeId> {
         Some(self.leader_number())
             .filter(|node| *node != 0)
@@ -166,7 +165,7 @@ impl GroupRoute {
         self.answered_ms.load(Ordering::Relaxed)
     }
 
-    /// A node answered as leader. Looks before it writes: all cores share these words.
+    /// Records a response from the leader. Loads before storing, because all cores share these cache lines.
     pub(crate) fn answered(&self, node: NodeId, now_ms: u64) {
         if self.leader_number() != node.0 {
             self.leader.store(node.0, Ordering::Relaxed);
@@ -176,21 +175,21 @@ impl GroupRoute {
         }
     }
 
-    /// A node did not answer as leader: others needn't try it.
+    /// Clears the leader hint if it names the failed node, so that other requests skip that node.
     pub(crate) fn failed(&self, node: NodeId) {
         let _ = self
             .leader
             .compare_exchange(node.0, 0, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    /// The replica to try after the one on this node.
+    /// Returns the replica to try after the one on `node`.
     pub(crate) fn after(&self, node: NodeId) -> Option<NodeId> {
         let at = self.replicas.iter().position(|replica| *replica == node);
         let next = at.map_or(0, |at| (at + 1) % self.replicas.len());
         self.replicas.get(next).copied()
     }
 
-    /// A node was named as leader by another.
+    /// Sets the leader hint from a redirect.
     pub(crate) fn named(&self, node: NodeId) {
         self.leader.store(node.0, Ordering::Relaxed);
     }

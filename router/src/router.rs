@@ -1,4 +1,4 @@
-//! The handle: what every protocol calls.
+//! The router handle, which all protocols call.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -30,20 +30,20 @@ use crate::session::Session;
 use crate::watch::GroupFollowers;
 use crate::{Error, IdempotencyKey, Outcome, Reason};
 
-/// Ids under which a write is tried when groups have forgotten the time of its first one.
+/// The maximum number of request ids tried for a write whose stamp is rejected as too old.
 pub(crate) const IDS_MAX: u32 = 4;
 
-/// Settings of the router.
+/// The router's configuration.
 #[derive(Debug, Clone)]
 pub struct RouterOptions {
-    /// The deadline of a request that names none.
+    /// The default request timeout.
     pub timeout: Duration,
-    /// The longest deadline that a request may name.
+    /// The maximum timeout that a request may specify.
     pub timeout_max: Duration,
-    /// The clock on the wall, in ms of Unix time, for what people want to know when it was.
+    /// Returns the wall clock time in Unix milliseconds, for informational timestamps.
     pub unix_ms: fn() -> u64,
-    /// A node that hasn't answered an attempt for this long is left for another replica. Longer than
-    /// an election, so that a group that is only busy isn't asked twice. A scan may take longer while its node passes probes.
+    /// The timeout of one attempt, after which the router tries another replica. It is longer than an election, so that
+    /// a busy group does not receive duplicate requests. A scan may take longer while its node passes probes.
     pub attempt_timeout: Duration,
 }
 
@@ -58,7 +58,7 @@ impl Default for RouterOptions {
     }
 }
 
-/// Finds groups and their leaders, sends, retries. A cheap clone.
+/// Routes requests to group leaders and retries them. Cloning is cheap.
 #[derive(Clone)]
 pub struct Router {
     pub(crate) shared: Arc<Shared>,
@@ -80,20 +80,20 @@ pub(crate) struct Shared {
     pub(crate) followers: GroupFollowers,
     pub(crate) opened: Opened,
     table: ArcSwapOption<Table>,
-    /// Held while a table is made, so that each map's is made once.
+    /// Held while a table is built, so that each map's table is built once.
     making: Mutex<()>,
     session: Mutex<Session>,
-    /// The highest revision seen in any reply: no later read may show less.
+    /// The highest revision seen in any reply, which is the minimum for all later reads.
     highest: AtomicU64,
     pub(crate) metrics: RouterMetrics,
-    /// Set once, when the node is about to stop.
+    /// Set once, when the node begins to shut down.
     pub(crate) is_leaving: AtomicBool,
     /// Set from the start of the node until its replicas have caught up.
     pub(crate) is_catching_up: AtomicBool,
     born: Instant,
 }
 
-/// A handle that doesn't keep the router.
+/// A weak handle to the router.
 #[derive(Clone)]
 pub(crate) struct WeakRouter(Weak<Shared>);
 
@@ -111,26 +111,26 @@ pub struct Written {
     pub outcome: shard::Outcome,
     /// The store's revision, at or above the outcome's.
     pub revision: Revision,
-    /// Its place in its group's log; `None` if it was executed by an earlier attempt.
+    /// The write's position in its group's log, or `None` if an earlier attempt executed it.
     pub position: Option<shard::Position>,
 }
 
-/// A key's record.
+/// The result of reading a key.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Read {
-    /// `None`: there is no such key.
+    /// The record, or `None` if the key does not exist.
     pub record: Option<shard::Record>,
-    /// The store's revision at which this was so.
+    /// The store's revision at the time of the read.
     pub revision: Revision,
-    /// The position of its group's log; `None` of a read of the past.
+    /// The position of the group's log, or `None` for a historical read.
     pub position: Option<shard::Position>,
 }
 
-/// One operation of a batch. The id of a write is filled in by the router.
+/// One operation of a batch. The router assigns the request id of a write.
 #[derive(Debug, Clone, PartialEq)]
 #[expect(
     clippy::large_enum_variant,
-    reason = "they are short-lived, and nearly all are writes"
+    reason = "values are short-lived, and nearly all are writes"
 )]
 pub enum Op {
     /// Writes a key.
@@ -142,17 +142,17 @@ pub enum Op {
     },
 }
 
-/// The answer to one operation of a batch.
+/// The result of one operation of a batch.
 #[derive(Debug, Clone, PartialEq)]
 pub enum OpAnswer {
-    /// Of [`Op::Write`].
+    /// The result of [`Op::Write`].
     Written(Written),
-    /// Of [`Op::Get`].
+    /// The result of [`Op::Get`].
     Read(Read),
 }
 
 impl Router {
-    /// The session of its writes is that of `links`. Needs no map yet: requests wait for one.
+    /// Creates a router whose writes use the session of `links`. No map is needed yet; requests wait for one.
     pub fn new(
         options: RouterOptions,
         links: NodeLinks,
@@ -181,8 +181,8 @@ impl Router {
         }
     }
 
-    /// Writes a key; once for all writes that have the same name. The write's id is filled in here, and is the same for
-    /// every attempt.
+    /// Writes a key. Writes with the same idempotency key are executed once. This method assigns the request id, which
+    /// is the same for every attempt.
     pub async fn write(
         &self,
         mut write: Write,
@@ -196,7 +196,7 @@ impl Router {
             if let Some(WriteAction::Put(put)) = &mut write.action
                 && put.lease != 0
             {
-                // Few writes need it, and all would make room for it.
+                // This rare path is boxed to keep the common future small.
                 Box::pin(self.open_for_put(&key, put, deadline)).await?;
                 leases.insert(put.lease);
             }
@@ -242,8 +242,8 @@ impl Router {
             let retry = Retry::new(true, ticket.first).with_sparing(sparing);
             let target = Target::Key(&key);
             match self.run(target, &body, 0, retry, deadline).await {
-                // The stamp of a router that has seen nothing for long. The refusal brought a newer one,
-                // and under its old id the write is never applied any more.
+                // A long-idle router has a stale stamp. The rejection carried a newer revision, and the write can no
+                // longer be applied under its old id.
                 Err(error) if error.is_stale_id() && ids < IDS_MAX && self.newer(&ticket) => {
                     ids += 1
                 }
@@ -252,7 +252,7 @@ impl Router {
         }
     }
 
-    /// Deletes a key; `None`: nothing was done, as there seems to be none.
+    /// Deletes a key. Returns `None` if the delete was skipped because the key appears not to exist.
     pub async fn delete_if_there(
         &self,
         key: Bytes,
@@ -271,7 +271,7 @@ impl Router {
         }
     }
 
-    /// The newest routing table, as soon as there is one.
+    /// Returns the latest routing table, waiting for one if necessary.
     pub(crate) async fn serving_table(&self, deadline: Instant) -> Result<Arc<Table>, Error> {
         loop {
             if let Some(table) = self.table().filter(|table| table.map().has_owners()) {
@@ -285,7 +285,7 @@ impl Router {
         }
     }
 
-    /// Whether a later ticket would have a higher stamp.
+    /// Returns whether a new ticket would have a higher stamp.
     pub(crate) fn newer(&self, ticket: &Ticket<'_>) -> bool {
         self.highest().0 > ticket.stamp
     }
@@ -294,17 +294,17 @@ impl Router {
         WeakRouter(Arc::downgrade(&self.shared))
     }
 
-    /// A number that no other router has.
+    /// Returns the session number, which is unique to this router.
     pub(crate) fn session_number(&self) -> u64 {
         self.shared.links.progress().session()
     }
 
-    /// The highest revision seen in any reply.
+    /// Returns the highest revision seen in any reply.
     pub fn highest(&self) -> Revision {
         Revision(self.shared.highest.load(Ordering::Relaxed))
     }
 
-    /// Refuses a revision that was never granted. What was seen in a reply needs no question.
+    /// Fails if the revision was never granted. A revision already seen in a reply needs no oracle request.
     pub async fn check_granted(&self, at: Revision, deadline: Instant) -> Result<(), Error> {
         if at <= self.highest() || at <= self.granted(deadline).await? {
             return Ok(());
@@ -315,31 +315,31 @@ impl Router {
         })
     }
 
-    /// The newest cluster map, if there is one yet.
+    /// Returns the latest cluster map, if any.
     pub fn map(&self) -> Option<Arc<ClusterMap>> {
         self.shared.maps.current()
     }
 
-    /// The newest cluster map, as soon as there is one after an epoch; `None`: there is none by the deadline.
+    /// Waits for a cluster map newer than `epoch` and returns the latest one, or `None` at the deadline.
     pub async fn map_after(&self, epoch: Epoch, deadline: Instant) -> Option<Arc<ClusterMap>> {
         let next = self.shared.maps.reach(Epoch(epoch.0 + 1));
         timeout_at(deadline, next).await.ok()?;
         self.map()
     }
 
-    /// The node that led a group last, as far as this router knows.
+    /// Returns the last known leader of a group.
     pub fn leader(&self, group: GroupId) -> Option<NodeId> {
         self.table()?.group(group)?.leader()
     }
 
-    /// The settings.
+    /// Returns the router's configuration.
     pub fn options(&self) -> &RouterOptions {
         &self.shared.options
     }
 
-    /// The placement leader's knowledge of nodes and leaders; `None` if it doesn't say in time.
+    /// Returns the placement leader's view of nodes and leaders, or `None` on timeout.
     pub async fn placement_report(&self, deadline: Instant) -> Option<Reported> {
-        // Node 0 is no node: it reports nothing and only hears the answer.
+        // Node id 0 is reserved: the request reports nothing and only fetches the response.
         let question = PlacementRequestBody::Report(Report {
             node: 0,
             asks_all: true,
@@ -351,7 +351,7 @@ impl Router {
         }
     }
 
-    /// What is asked for in all groups, as the placement leader has heard it; `None` if it doesn't say in time.
+    /// Returns the load of all groups as reported to the placement leader, or `None` on timeout.
     pub async fn load(&self, deadline: Instant) -> Option<Load> {
         let question = PlacementRequestBody::Report(Report {
             asks_load: true,
@@ -363,12 +363,12 @@ impl Router {
         }
     }
 
-    /// Has the placement group do what an operator wants. What it refuses is an answer.
+    /// Submits an administrative operation to the placement group. A rejection is returned as `Ok`.
     ///
     /// # Errors
     ///
-    /// It didn't answer in time, or its leader has a release that doesn't know the operation. The operation may be done
-    /// nevertheless, and may be asked for again.
+    /// Fails if the request times out, or if the leader runs a release that does not support the operation. The
+    /// operation may still take effect, and is safe to retry.
     pub async fn operate(
         &self,
         operation: Operation,
@@ -380,12 +380,12 @@ impl Router {
         match self.shared.placement.ask(question, deadline).await? {
             PlacementResponseBody::Operated(operated) => Ok(*operated),
             _ => Err(PlacementError::Invalid(
-                "it answered another question".to_owned(),
+                "unexpected response type".to_owned(),
             )),
         }
     }
 
-    /// The routing table of the newest map.
+    /// Returns the routing table of the latest map.
     pub(crate) fn table(&self) -> Option<Arc<Table>> {
         let shared = &*self.shared;
         let table = shared.table.load_full();
@@ -399,7 +399,7 @@ impl Router {
     #[cold]
     fn make_table(&self) -> Option<Arc<Table>> {
         let shared = &*self.shared;
-        let _making = shared.making.lock().expect("no panic under this lock");
+        let _making = shared.making.lock().expect("the mutex is not poisoned");
         let before = shared.table.load_full();
         let map = shared.maps.current()?;
         if before.as_ref().map(|before| before.epoch()) == Some(map.epoch()) {
@@ -412,7 +412,7 @@ impl Router {
         Some(table)
     }
 
-    /// Milliseconds since the router was made, never 0.
+    /// Returns the milliseconds since the router was created, which is never 0.
     pub(crate) fn age_ms(&self, now: Instant) -> u64 {
         now.saturating_duration_since(self.shared.born).as_millis() as u64 + 1
     }
@@ -424,7 +424,7 @@ impl Router {
         }
     }
 
-    /// Takes `count` sequence numbers, which are finished when the ticket is dropped.
+    /// Allocates `count` sequence numbers, which are marked finished when the ticket is dropped.
     pub(crate) fn begin(&self, count: u64) -> Ticket<'_> {
         let first = self.session().begin(count);
         Ticket {
@@ -439,11 +439,11 @@ impl Router {
         self.shared
             .session
             .lock()
-            .expect("no panic under this lock")
+            .expect("the mutex is not poisoned")
     }
 }
 
-/// Sequence numbers in use. While it lives, no group is told that it may forget them.
+/// A range of sequence numbers in use. Groups keep their deduplication records while the ticket exists.
 pub(crate) struct Ticket<'a> {
     router: &'a Router,
     pub(crate) first: u64,
@@ -473,7 +473,7 @@ impl Drop for Ticket<'_> {
     }
 }
 
-/// A reply to a write.
+/// Converts the reply to a write.
 pub(crate) fn written(reply: Reply) -> Result<Written, Error> {
     let revision = Revision(reply.revision);
     match reply.body {
@@ -488,7 +488,7 @@ pub(crate) fn written(reply: Reply) -> Result<Written, Error> {
 
 pub(crate) fn nonsense(outcome: Outcome) -> Error {
     Error {
-        reason: Reason::Unavailable("a node answered another question".to_owned()),
+        reason: Reason::Unavailable("unexpected response from a node".to_owned()),
         outcome,
     }
 }

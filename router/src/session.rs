@@ -1,20 +1,21 @@
-//! The numbers of this process's writes, and how far they are finished.
+//! Sequence numbers for this process's writes, and the watermark of finished ones.
 
 use std::collections::VecDeque;
 
 const WORD_BITS: u64 = 64;
 
-/// Hands out sequence numbers and keeps the smallest that is not finished: what groups may forget.
+/// Allocates sequence numbers and tracks the smallest unfinished one. Groups may discard deduplication records below
+/// that watermark.
 ///
-/// Finished numbers are bits; whole words of them are dropped from the front, so both operations
-/// take constant time over the life of a session, and memory goes with the distance from the oldest
-/// unfinished request to the newest, which deadlines bound.
+/// Finished numbers are stored in a bitmap whose full words are dropped from the front. Both operations take amortized
+/// constant time. Memory is proportional to the distance from the oldest unfinished request to the newest, which
+/// deadlines bound.
 ///
-/// Invariant: the bit of a number below `base` is taken for set; no bit at or above `next` is set.
+/// Invariant: numbers below `base` count as finished, and no bit at or above `next` is set.
 #[derive(Debug)]
 pub(crate) struct Session {
     next: u64,
-    /// The number of the first bit of `words`.
+    /// The sequence number of the first bit of `words`.
     base: u64,
     words: VecDeque<u64>,
 }
@@ -26,7 +27,7 @@ impl Default for Session {
 }
 
 impl Session {
-    /// Numbers begin at 1, so that 0 can mean none.
+    /// Creates a session. Numbers start at 1, so that 0 can mean none.
     pub(crate) fn new() -> Session {
         Session {
             next: 1,
@@ -35,14 +36,15 @@ impl Session {
         }
     }
 
-    /// The first of `count` numbers in a row; each is to be finished.
+    /// Allocates `count` consecutive numbers and returns the first. The caller must finish each of them.
     pub(crate) fn begin(&mut self, count: u64) -> u64 {
         let first = self.next;
         self.next += count;
         first
     }
 
-    /// The `count` numbers from `first` will never be sent again. A number is finished once.
+    /// Marks `count` numbers from `first` as finished: they will never be sent again. Each number may be finished only
+    /// once.
     pub(crate) fn finish(&mut self, first: u64, count: u64) {
         // An empty batch holds no number, so the watermark may pass its `first`.
         debug_assert!(count == 0 || first >= self.finished_below());
@@ -61,7 +63,7 @@ impl Session {
         }
     }
 
-    /// The smallest number that is not finished.
+    /// Returns the smallest unfinished number.
     pub(crate) fn finished_below(&self) -> u64 {
         let ones = self.words.front().map_or(0, |word| word.trailing_ones());
         self.base + u64::from(ones)
@@ -79,16 +81,16 @@ mod tests {
         assert_eq!(session.begin(1), 1);
         assert_eq!(session.begin(2), 2);
         session.finish(2, 1);
-        assert_eq!(session.finished_below(), 1, "1 is open");
+        assert_eq!(session.finished_below(), 1, "1 is unfinished");
         session.finish(1, 1);
-        assert_eq!(session.finished_below(), 3, "2 was finished before");
+        assert_eq!(session.finished_below(), 3, "2 was finished earlier");
         session.finish(3, 1);
         assert_eq!(session.finished_below(), 4);
     }
 
     #[test]
-    fn a_session_agrees_with_a_set_in_any_order() {
-        // A full-cycle step through the numbers is an order without pattern at word borders.
+    fn session_matches_a_reference_set_in_any_order() {
+        // A full-cycle stride gives an order that is not aligned with word boundaries.
         for step in [1, 7, 191, 383] {
             let mut session = Session::new();
             let count = 640;
@@ -106,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn one_old_request_holds_the_watermark_not_the_memory_of_others() {
+    fn one_old_request_holds_the_watermark_with_little_memory() {
         let mut session = Session::new();
         session.begin(1);
         for _ in 0..100_000 {

@@ -1,7 +1,8 @@
-//! Tells a slow scan from a dead node.
+//! Distinguishes a slow scan from a dead node.
 //!
-//! An attempt normally ends after the attempt timeout, and the request is sent again. Repeating a long scan would multiply
-//! its cost and never finish it. The router therefore keeps waiting while the node confirms its leadership for cheap reads.
+//! An attempt normally ends after the attempt timeout, and the request is retried. Retrying a long scan would multiply
+//! its cost and never finish it. The router therefore keeps waiting while the node confirms its leadership for cheap
+//! reads.
 
 use std::pin::pin;
 
@@ -42,8 +43,8 @@ pub(crate) fn probe(vnodes: &VnodeSet) -> RequestBody {
 }
 
 impl Router {
-    /// Waits for the response to a scan. A node that fails is left after the attempt timeout, as for any other request: half
-    /// of that time passes before a probe, and the probe gets the other half.
+    /// Waits for the response to a scan. A failed node is abandoned after the attempt timeout, as for any other
+    /// request: half of that time passes before a probe, and the probe gets the other half.
     pub(crate) async fn await_scan(
         &self,
         sent: &Sent,

@@ -40,7 +40,7 @@ pub(crate) struct Timeline(Mutex<Vec<(Instant, Revision)>>);
 
 impl Timeline {
     fn samples(&self) -> MutexGuard<'_, Vec<(Instant, Revision)>> {
-        self.0.lock().expect("no panic under this lock")
+        self.0.lock().expect("the mutex is not poisoned")
     }
 
     pub(crate) fn record(&self, now: Instant, revision: Revision) {
@@ -73,7 +73,7 @@ impl Timeline {
 }
 
 impl Router {
-    /// Takes the samples for [`Router::revision_at_age`]; runs until it is dropped.
+    /// Takes the samples for [`Router::revision_at_age`]. Runs until the future is dropped.
     pub async fn sample_revisions(self) {
         loop {
             // `granted` would raise the lowest revision of this router's reads as a side effect.
@@ -91,7 +91,7 @@ impl Router {
         }
     }
 
-    /// The newest revision that is known to have been granted at least `age` ago. The call takes a sample too.
+    /// Returns the latest revision known to have been granted at least `age` ago. The call also takes a sample.
     pub async fn revision_at_age(
         &self,
         age: Duration,

@@ -1,4 +1,4 @@
-//! Where the time of a request goes: its attempts at groups, and what their leaders say of them.
+//! Request tracing: the attempts of a request, and the timings that group leaders report for them.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -12,18 +12,18 @@ use tokio::time::Instant;
 use crate::attempt::Sent;
 use crate::retry::AttemptError;
 
-/// Attempts that are remembered of a request; those that come later aren't.
+/// The maximum number of attempts recorded per request. Later attempts are dropped.
 const ATTEMPTS_MAX: usize = 64;
 
 tokio::task_local! {
     static TRACE: Arc<Trace>;
 }
 
-/// One request.
+/// The trace of one request.
 #[derive(Debug)]
 pub struct Trace {
     begun: Instant,
-    /// What took less isn't remembered.
+    /// The minimum duration of a successful attempt that is recorded.
     least: Duration,
     seen: Mutex<Seen>,
 }
@@ -31,29 +31,29 @@ pub struct Trace {
 #[derive(Debug, Default)]
 struct Seen {
     attempts: Vec<Attempt>,
-    /// Of all, also those that aren't remembered, and of the pauses between them.
+    /// The total time of all attempts, including unrecorded ones, and of the backoff between them.
     took: Duration,
 }
 
-/// One attempt at a group.
+/// One attempt of a request to a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attempt {
-    /// The group.
+    /// The target group.
     pub group: GroupId,
-    /// The node that was asked.
+    /// The target node.
     pub node: NodeId,
-    /// From the beginning of the request to that of the attempt.
+    /// The start of the attempt, relative to the start of the request.
     pub begun: Duration,
-    /// Until the router had the answer.
+    /// The time until the router received the response.
     pub took: Duration,
-    /// Why it failed, in one word; `None`: it was answered.
+    /// The error label, or `None` if the attempt succeeded.
     pub failure: Option<&'static str>,
-    /// As the group's leader has measured it, from when it heard of it; zeros if it didn't say.
+    /// The timings measured by the group's leader from receipt of the request, or zeros if it reported none.
     pub timing: Timing,
 }
 
 impl Trace {
-    /// Of a request that has begun. Attempts that took less than `least` and succeeded aren't remembered.
+    /// Starts the trace of a request. Successful attempts shorter than `least` are not recorded.
     pub fn begin(begun: Instant, least: Duration) -> Arc<Trace> {
         Arc::new(Trace {
             begun,
@@ -62,35 +62,36 @@ impl Trace {
         })
     }
 
-    /// Does what a request asks for, and watches it: the attempts that this makes at groups, in this task.
+    /// Runs `work` and records the attempts that it makes in the current task.
     pub async fn watch<W: Future>(self: &Arc<Trace>, mut work: Pin<&mut W>) -> W::Output {
-        // The work stays where it is: to move it costs more than all the rest.
+        // The future is polled in place, because moving it would cost more than the tracing.
         poll_fn(|cx| TRACE.sync_scope(self.clone(), || work.as_mut().poll(cx))).await
     }
 
-    /// What is remembered so far.
+    /// Returns the attempts recorded so far.
     pub fn attempts(&self) -> Vec<Attempt> {
         self.lock().attempts.clone()
     }
 
-    /// The time that groups have taken, one after the other or together, with the pauses before they were asked again. Who waits
-    /// for a lock, or for news, isn't kept by them.
+    /// Returns the summed time of all attempts, sequential or concurrent, including backoff. Time spent waiting for a
+    /// lock or a watch event is not counted.
     pub fn in_groups(&self) -> Duration {
         self.lock().took
     }
 
     fn lock(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().expect("no panic under this lock")
+        self.seen.lock().expect("the mutex is not poisoned")
     }
 }
 
-/// From how many microseconds on a leader is to say where the time of this task's request went; 0: it isn't watched.
+/// Returns the duration in microseconds from which a leader should report timings for this task's request, or 0 if the
+/// request is not traced.
 pub(crate) fn timed_from_us() -> u32 {
     let least = TRACE.try_with(|trace| trace.least.as_micros());
     least.map_or(0, |least| u32::try_from(least).unwrap_or(u32::MAX).max(1))
 }
 
-/// The time between two attempts; it ends when this is dropped.
+/// Measures the backoff between two attempts until it is dropped.
 pub(crate) struct Pause(Instant);
 
 impl Pause {
@@ -101,12 +102,12 @@ impl Pause {
 
 impl Drop for Pause {
     fn drop(&mut self) {
-        // Most of what a router does by itself isn't watched.
+        // Most of the router's background work is not traced.
         _ = TRACE.try_with(|trace| trace.lock().took += self.0.elapsed());
     }
 }
 
-/// Notes an attempt that was made at `sent_at`.
+/// Records an attempt that was sent at `sent_at`.
 pub(crate) fn note(sent: &Sent, sent_at: Instant, came: &Result<Reply, AttemptError>) {
     _ = TRACE.try_with(|trace| {
         let took = sent_at.elapsed();

@@ -1,7 +1,7 @@
-//! Transactions: which groups take part, and which of them coordinates.
+//! Transaction planning: selects the participants and the coordinator.
 //!
-//! The home of a transaction is the vnode of the smallest key or range start in it; the home's owner
-//! executes it if it is the only participant, else coordinates it (protocols.md §3, §6).
+//! The home of a transaction is the vnode of its smallest key or range start. The group that owns the home executes the
+//! transaction if it is the only participant, and coordinates it otherwise (protocols.md §3, §6).
 
 mod pieces;
 
@@ -29,43 +29,45 @@ use crate::{Error, IdempotencyKey, Outcome, Router};
 /// The result of a transaction.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Transacted {
-    /// Its path, and the answers of the operations on it.
+    /// The branches taken, and the results of their operations.
     pub done: TxnDone,
     /// The store's revision, at or above the transaction's.
     pub revision: Revision,
-    /// Its place in its group's log. One over several groups stands in several, and one that only reads in none:
-    /// they have `None`, and so has one that was executed by an earlier attempt.
+    /// The transaction's position in its group's log. `None` for a cross-group transaction, which appears in several
+    /// logs, for a read-only one, which appears in none, and for one that an earlier attempt executed.
     pub position: Option<Position>,
 }
 
-/// Gives the deadline of a step that begins now.
+/// Returns the deadline for a step that starts now.
 type Next<'a> = &'a (dyn Fn() -> Instant + Sync);
 
-/// The id of a transaction.
+/// The request id and execution options of a transaction.
 #[derive(Clone, Copy)]
 struct Under {
     id: RequestId,
-    /// Of one that a client named.
+    /// The request fingerprint, if the client supplied an idempotency key.
     fingerprint: u64,
-    /// Of one that only reads: it reads as of this or a later one.
+    /// The minimum revision at which a read-only transaction reads.
     at_least: Revision,
     sparing: Sparing,
 }
 
-/// The way of a transaction by one map.
+/// The routing of a transaction under one map.
 struct Plan {
     home: GroupId,
-    /// Encoded.
+    /// The encoded write.
     write: Bytes,
 }
 
 impl Router {
-    /// Executes a transaction at one revision, wholly or not at all; once for all that have the same name. Spans need not
-    /// name vnodes: they are named here. The same request id is used for every attempt, so it is executed once.
+    /// Executes a transaction atomically at one revision. Transactions with the same idempotency key are executed once.
+    /// This method fills in the vnodes of the spans. Every attempt uses the same request id, so retries do not execute
+    /// the transaction again.
     ///
-    /// One without a name that does nothing but delete a range which is too large for a transaction deletes it in pieces.
+    /// If a transaction has no idempotency key and only deletes a range that exceeds the transaction limits, the range
+    /// is deleted in chunks.
     ///
-    /// Boxed, so that it is compiled in this crate, and not in each one that calls it.
+    /// The future is boxed so that it is compiled in this crate rather than in each calling crate.
     pub fn txn(
         &self,
         txn: Txn,
@@ -78,9 +80,9 @@ impl Router {
         })
     }
 
-    /// As [`txn`](Self::txn); but one that turns out to change nothing in its one group gets no revision of its own: it
-    /// is answered as of the last one that was granted. `sparing`: how to find that out first; `next`: the deadline of what
-    /// begins now, the transaction or a piece of a large deletion.
+    /// Like [`txn`](Self::txn), but a single-group transaction that changes nothing gets no revision of its own and is
+    /// served at the last granted revision. `sparing` selects how a no-op is detected first. `next` returns the
+    /// deadline for the transaction, or for each chunk of a large deletion.
     pub fn txn_sparing<'a>(
         &'a self,
         txn: Txn,
@@ -102,14 +104,14 @@ impl Router {
         let transacted = self.txn_whole(txn, name, sparing, next()).await?;
         match removal {
             Some(removal) if pieces::is_too_much(&transacted.done) => {
-                // Few come here, and all would make room for it.
+                // This rare path is boxed to keep the common future small.
                 Box::pin(self.remove_in_pieces(removal, next)).await
             }
             Some(_) | None => Ok(transacted),
         }
     }
 
-    /// At one revision, or refused.
+    /// Executes a transaction at a single revision, without chunking.
     async fn txn_whole(
         &self,
         mut txn: Txn,
@@ -127,7 +129,8 @@ impl Router {
                 && !found.missing.is_empty()
                 && missed.as_ref() != Some(&found.missing)
             {
-                // It may have been granted between the two: only one that is still missing is an error.
+                // The lease may have been granted between the two steps. It is an error only if it is still missing on
+                // the next try.
                 missed = Some(found.missing);
             } else {
                 return Ok(transacted);
@@ -154,7 +157,7 @@ impl Router {
             return transacted.ok_or_else(|| nonsense(Outcome::NotApplied));
         }
         let reads = reads_only(txn);
-        // It changes something on whatever way it takes.
+        // The transaction always modifies something.
         let changes = txn.compares.is_empty() && txn.then.iter().any(always_changes);
         if reads || changes {
             sparing = Sparing::Not;
@@ -174,7 +177,7 @@ impl Router {
             };
             match self.txn_under(txn, under, deadline).await {
                 Ok(Some(transacted)) => return Ok(transacted),
-                // A guess is to be proved; and what does change something is executed.
+                // A guessed no-op must be confirmed by a read. A transaction that does modify something is executed.
                 Ok(None) => {
                     (sparing, at_least) = match sparing {
                         Sparing::Guess => (Sparing::Look, self.granted(deadline).await?),
@@ -189,7 +192,7 @@ impl Router {
         }
     }
 
-    /// `None`: it was spared.
+    /// Returns `None` if the leader skipped the transaction.
     async fn txn_under(
         &self,
         txn: &mut Txn,
@@ -246,7 +249,7 @@ impl Router {
     }
 }
 
-/// Names the vnodes of all spans, and the participants.
+/// Fills in the vnodes of all spans and determines the participants.
 fn plan(map: &ClusterMap, txn: &mut Txn, under: Under) -> Plan {
     let mut vnodes = VnodeSet::new();
     let key = smallest_key(txn);
@@ -262,7 +265,7 @@ fn plan(map: &ClusterMap, txn: &mut Txn, under: Under) -> Plan {
     let home = map.owner(map.home_vnode(&key));
     let shares: BTreeMap<GroupId, VnodeSet> = map.split_by_group(&vnodes).into_iter().collect();
     let alone = shares.keys().all(|group| *group == home);
-    // Lent to the message: a copy would cost more than to encode it.
+    // The transaction is moved into the message and back, because a clone would cost more than the encoding.
     let lent = std::mem::take(txn);
     let action = match alone {
         true => WriteAction::Txn(lent),
@@ -298,7 +301,8 @@ fn plan(map: &ClusterMap, txn: &mut Txn, under: Under) -> Plan {
 }
 
 fn participants(mut shares: BTreeMap<GroupId, VnodeSet>, home: GroupId) -> Vec<Participant> {
-    // Also if it holds none of the keys: a range may begin where no vnode of it does.
+    // The home group participates even if it holds none of the keys: the start of a range may hash to a vnode outside
+    // the range.
     shares.entry(home).or_default();
     let shares = shares.into_iter();
     shares
@@ -309,8 +313,8 @@ fn participants(mut shares: BTreeMap<GroupId, VnodeSet>, home: GroupId) -> Vec<P
         .collect()
 }
 
-/// The smallest key or range start of a transaction, or the name of its first lease if there is none; empty if
-/// it touches nothing.
+/// Returns the smallest key or range start of a transaction. If there is none, returns the key of its first lease, or
+/// an empty key if it touches nothing.
 pub fn smallest_key(txn: &mut Txn) -> Bytes {
     let (mut smallest, mut lease): (Option<Bytes>, Option<u64>) = (None, None);
     visit(txn, &mut |touched| {
@@ -330,10 +334,10 @@ pub fn smallest_key(txn: &mut Txn) -> Bytes {
     smallest.or_else(name).unwrap_or_default()
 }
 
-/// A thing that a transaction touches.
+/// A key, lease or range that a transaction accesses.
 enum Touched<'a> {
     Key(&'a mut Bytes),
-    /// Its home.
+    /// A lease, which is accessed in its home vnode.
     Lease(u64),
     Range(&'a mut Span),
 }

@@ -1,4 +1,4 @@
-//! Compiles the message definitions, with no protoc.
+//! Compiles the protobuf definitions without protoc.
 
 use std::error::Error;
 
@@ -7,7 +7,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let files = protox::compile(["shard.proto", "placement.proto"], ["proto"])?;
     prost_build::Config::new()
         .bytes(["."])
-        // Much larger than the others, and rare.
+        // These fields are large and rarely set.
         .boxed("caucus.placement.Response.body.operated")
         .boxed("caucus.placement.Response.body.reported")
         .boxed("caucus.shard.Record.znode")

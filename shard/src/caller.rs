@@ -1,4 +1,4 @@
-//! The way back to the sender of a request.
+//! The reply handle of a request.
 
 use caucus_api::shard::{Position, Reply, Request, Timing};
 use caucus_api::{Failure, ReplyBody, ReplyTo, ScanGuard};
@@ -6,14 +6,14 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// The sender of a request, who gets one answer.
+/// The sender of a request, which receives exactly one reply.
 pub(crate) struct Caller {
     call: u64,
-    /// The highest revision that it has seen.
+    /// The highest revision that the caller has seen.
     pub(crate) at_least: u64,
-    /// Since when it waits, and what has been done meanwhile; `None`: it doesn't want to know.
+    /// The arrival time and the phase timings so far; `None` if the caller did not request timings.
     timing: Option<(Instant, Timing)>,
-    /// It only wants to know if its answer takes so many microseconds.
+    /// Timings are returned only if the request takes at least this many microseconds.
     timed_from_us: u32,
     reply: ReplyTo,
     /// Cancelled when the sender of a scan no longer waits.
@@ -32,7 +32,7 @@ impl Caller {
         }
     }
 
-    /// A caller that has gone once the guard is dropped.
+    /// Creates a caller whose request is cancelled when the guard is dropped.
     pub(crate) fn cancellable(request: &Request, reply: ReplyTo) -> (Caller, ScanGuard) {
         let (mut caller, gone) = (Caller::new(request, reply), CancellationToken::new());
         caller.gone = Some(gone.clone());
@@ -43,21 +43,21 @@ impl Caller {
         self.gone.as_ref().is_some_and(|gone| gone.is_cancelled())
     }
 
-    /// Notes that its turn has come.
+    /// Records the time at which the request was dequeued.
     pub(crate) fn taken(&mut self, now: Instant) {
         if let Some((since, timing)) = &mut self.timing {
             timing.taken_us = micros(*since, now);
         }
     }
 
-    /// Notes that it has a revision.
+    /// Records the time at which the request got its revision.
     pub(crate) fn ordered(&mut self, now: Instant) {
         if let Some((since, timing)) = &mut self.timing {
             timing.ordered_us = micros(*since, now);
         }
     }
 
-    /// A task of this very node, and its answer.
+    /// Creates a caller for a local task, with the receiver of its reply.
     pub(crate) fn here() -> (Caller, oneshot::Receiver<Reply>) {
         let (told, answer) = oneshot::channel();
         let reply = Box::new(move |reply| _ = told.send(reply));
@@ -72,18 +72,18 @@ impl Caller {
         (caller, answer)
     }
 
-    /// Answers as of a revision, or as of what the caller has seen if that is newer.
+    /// Replies at `revision`, or at the highest revision that the caller has seen if that is newer.
     pub(crate) fn answer(self, body: ReplyBody, revision: u64) {
         self.answer_at(None, body, revision);
     }
 
-    /// The same of what stands in one place of the group's log.
+    /// Like `answer`, but includes a position in the group's log.
     pub(crate) fn answer_at(self, position: Option<Position>, body: ReplyBody, revision: u64) {
         let revision = revision.max(self.at_least);
         self.answer_as_of(revision, position, body);
     }
 
-    /// Answers as of this very revision.
+    /// Replies at exactly this revision.
     pub(crate) fn answer_as_of(self, revision: u64, position: Option<Position>, body: ReplyBody) {
         (self.reply)(Reply {
             call: self.call,
@@ -106,13 +106,13 @@ impl Caller {
     }
 }
 
-/// At least one: 0 is no time.
+/// Returns the elapsed microseconds, at least 1, because 0 means unset.
 fn micros(since: Instant, now: Instant) -> u32 {
     let passed = now.saturating_duration_since(since).as_micros();
     u32::try_from(passed).unwrap_or(u32::MAX).max(1)
 }
 
-/// A queue of a group takes no more.
+/// Returns the failure for a full queue of a group.
 pub(crate) fn queue_is_full(of: &str) -> Failure {
     Failure::Busy(format!("the group's queue of {of}"))
 }

@@ -1,9 +1,9 @@
-//! Letting go of the past.
+//! History compaction.
 //!
-//! The group's log says only up to where nothing is kept (`ReplicaView::compacted`); readers are refused
-//! below that at once. What lies below is removed by each replica on its own, in small steps beside
-//! everything else: it is no part of the state that replicas agree on. The changes of that revision itself stay,
-//! with what they replaced: a watch may begin there.
+//! The group's log records only the compacted revision (`ReplicaView::compacted`), and reads below it are rejected
+//! immediately. Each replica removes the older records independently, in small background steps; the removal is not
+//! part of the replicated state. The changes of the compacted revision itself are kept, with the records they replaced,
+//! because a watch may start there.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,18 +20,18 @@ use crate::state::values::Stored;
 use crate::state::{Scope, changes};
 use crate::watch;
 
-/// Changes looked at in one step.
+/// The maximum number of changes examined in one step.
 const STEP_RECORDS_MAX: usize = 1000;
-/// Between steps, so that other writes come between.
+/// The pause between steps, which lets other writes through.
 const STEP_PAUSE: Duration = Duration::from_millis(5);
-/// Between looks for more to do.
+/// The interval between checks for work.
 const TURN: Duration = Duration::from_secs(5);
 
-/// Lets a group forget what was replaced up to a revision; answers when that is in its log. Fails with
-/// `Compacted` if it has forgotten that much already.
+/// Compacts the group's history up to a revision, and returns once the entry is in the log. Fails with `Compacted` if
+/// that revision is already compacted.
 ///
-/// Those who watch are brought past the revision first: else a quiet watch, which has missed nothing, would seem to be
-/// behind what is kept.
+/// Watches are advanced past the revision first. Otherwise an idle watch that has missed nothing would appear to be
+/// behind the compacted revision.
 pub(crate) async fn compact(replica: &Replica, term: u64, revision: u64) -> Result<(), Failure> {
     let compacted = replica.published.compacted();
     if revision <= compacted {
@@ -44,13 +44,13 @@ pub(crate) async fn compact(replica: &Replica, term: u64, revision: u64) -> Resu
     replica.propose(term, command).await.map(drop)
 }
 
-/// Removes old records of one replica.
+/// Removes the compacted records of one replica.
 pub(crate) struct Compaction {
     pub(crate) replica: Arc<Replica>,
 }
 
 impl Compaction {
-    /// Runs as long as the replica does.
+    /// Runs for the lifetime of the replica.
     pub(crate) async fn run(self) {
         let (mut noted, mut done, mut before) = (None, (0, 0), (0, 0));
         loop {
@@ -59,7 +59,7 @@ impl Compaction {
                 match self.note(storage).await {
                     Ok(()) => noted = Some(storage),
                     Err(error) => {
-                        tracing::warn!(group = self.replica.group.id(), %error, "compaction waits")
+                        tracing::warn!(group = self.replica.group.id(), %error, "compaction failed; will retry")
                     }
                 }
             }
@@ -68,37 +68,38 @@ impl Compaction {
                 self.replica.group.view().storage(),
                 self.replica.published.compacted(),
             );
-            // Who is just reading what was let go of gets it to the end: it goes a turn later.
+            // Remove records one interval late, so that reads in progress can finish.
             let (storage, upto) = std::mem::replace(&mut before, now);
             if noted != Some(now.0) || storage != now.0 || upto == 0 || done == (storage, upto) {
                 continue;
             }
-            // What is granted or prepared and not applied yet may lie below: what that replaces comes later.
+            // Granted or prepared writes may still be applied below this revision. A later pass removes the records
+            // they replace.
             let has_all = self.replica.published.feed().position() >= upto;
             match self.pass(storage, upto).await {
                 Ok(()) if has_all => done = (storage, upto),
                 Ok(()) => {}
-                // Space comes back, and a failed engine is told of elsewhere.
+                // A full disk is temporary, and an engine failure is reported elsewhere.
                 Err(error) => {
-                    tracing::warn!(group = self.replica.group.id(), %error, "compaction waits")
+                    tracing::warn!(group = self.replica.group.id(), %error, "compaction failed; will retry")
                 }
             }
         }
     }
 
-    /// Notes what a state that is new here has lost already, before anything more is compacted.
+    /// Records how much history a newly installed state already lacks, before any further compaction.
     async fn note(&self, storage: keys::StorageId) -> Result<(), Error> {
         let engine = self.replica.group.view().engine().clone();
         let note = move || note_removed(engine.as_ref(), storage);
         let noted = run_blocking(self.replica.group.view().engine().as_ref(), note).await;
-        // The runtime ends.
+        // The runtime is shutting down.
         noted.unwrap_or(Ok(()))
     }
 
-    /// Once through what changed below that revision.
+    /// Makes one pass over the changes below `upto`.
     async fn pass(&self, storage: keys::StorageId, upto: u64) -> Result<(), Error> {
         let mut from = 1;
-        // The state may have been replaced meanwhile: then the rest goes with it.
+        // If the state is replaced during the pass, the remaining records are deleted with it.
         while self.replica.group.view().storage() == storage {
             let engine = self.replica.group.view().engine().clone();
             let scope = Arc::clone(&self.replica.published.scope());
@@ -115,7 +116,7 @@ impl Compaction {
     }
 }
 
-/// Notes in a state without such a note what may be gone from its index of changes.
+/// Records the revision up to which the change index may be incomplete, unless the state already has that marker.
 pub(crate) fn note_removed(engine: &dyn Engine, storage: keys::StorageId) -> Result<(), Error> {
     if changes::is_removal_noted(engine, storage)? {
         return Ok(());
@@ -126,8 +127,8 @@ pub(crate) fn note_removed(engine: &dyn Engine, storage: keys::StorageId) -> Res
     engine.write(batch.essential().unlogged())
 }
 
-/// Removes the next changes between two revisions, the upper one excluded, with what they replaced: how many records
-/// that were replaced, and the revision to go on at.
+/// Removes the next changes in a half-open revision range, with the records they replaced. Returns the number of
+/// replaced records removed and the revision at which to resume.
 pub(crate) fn remove(
     engine: &dyn Engine,
     scope: &Scope,
@@ -174,8 +175,8 @@ pub(crate) fn remove(
     if looked > 0 {
         let through = through.max(changes::removed_through(engine, storage)?);
         changes::note_removed(&mut batch, storage, through);
-        // Deletes are how space is made. After a crash the state is as it was before them, or has them too: what entries
-        // change isn't logged either.
+        // The batch is essential because deletes free space. It can skip the WAL, like the changes of log entries:
+        // after a crash the state is from either before or after the deletes.
         engine.write(batch.essential().unlogged())?;
     }
     Ok((removed, next))

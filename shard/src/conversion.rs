@@ -18,14 +18,14 @@ use crate::read::engine_failure;
 use crate::replica::Replica;
 use crate::state::layout;
 
-/// The records of one step. Replicas apply it in a few milliseconds.
+/// The size of the records in one step. Replicas apply a step in a few milliseconds.
 const STEP_BYTES: usize = 1 << 20;
 /// The pause after a failed step, and while a replica is short of disk space.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The interval of progress messages in the log.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 
-/// The task of one replica.
+/// The conversion task of one replica.
 pub(crate) struct Conversion {
     pub(crate) replica: Arc<Replica>,
     pub(crate) maps: watch::Receiver<Option<Arc<ClusterMap>>>,
@@ -102,7 +102,7 @@ impl Conversion {
     }
 }
 
-/// The next step, and an estimate of the disk space of the records that remain.
+/// Returns the next step and the estimated disk usage of the remaining records.
 fn plan(
     engine: &dyn Engine,
     storage: keys::StorageId,

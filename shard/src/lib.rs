@@ -3,19 +3,19 @@
 //! ```text
 //!  Requests ─▶ node ─┬─▶ write ─▶ raft::Group ─▶ state ─▶ engine
 //!                    ├─▶ read ─▶ confirm ─▶ engine   │
-//!                    ├─▶ txn: over several groups    │
-//!                    ├─▶ lease: their time           │
-//!                    ├─▶ moves: vnodes that come and go
+//!                    ├─▶ txn: cross-group commits    │
+//!                    ├─▶ lease: TTLs and expiry      │
+//!                    ├─▶ moves: vnode transfers      │
 //!                    └─▶ watch ◀── feed of changes ◀─┘
 //! ```
 //!
-//! The state of a group is pure. Here it is without a log, and takes a put:
+//! The state machine of a group is pure. This example applies a put to it without a log:
 //!
 //! ```
 //! # use caucus_api::{CommandBody, WriteAction, shard::{Batch, Bootstrap, Command, Put, RequestId, Write}};
 //! # use caucus_raft::{Position, StateMachine, StateView, Txn};
 //! # use caucus_ring::{Rules, Vnode, VnodeSet, wire};
-//! # use caucus_shard::state::{Applied, GroupState, Verdict};
+//! # use caucus_shard::state::{AppliedBatch, GroupState, WriteVerdict};
 //! # use prost::Message;
 //! let view = StateView::new(std::sync::Arc::new(caucus_engine::memory::MemoryEngine::new()), 1);
 //! let (mut state, _) = GroupState::new();
@@ -42,8 +42,8 @@
 //! };
 //! let writes = vec![put.encode_to_vec().into()];
 //! let reply = apply(2, CommandBody::Batch(Batch { first_revision: 7, writes, ..Batch::default() }))?;
-//! let applied: Applied = reply.take().unwrap();
-//! assert!(matches!(applied.verdicts[0], Verdict::Done(outcome) if outcome.revision == 7));
+//! let applied: AppliedBatch = reply.take().unwrap();
+//! assert!(matches!(applied.verdicts[0], WriteVerdict::Done(outcome) if outcome.revision == 7));
 //! # Ok::<(), caucus_engine::Error>(())
 //! ```
 

@@ -1,5 +1,5 @@
-//! The requests for each vnode of a group, and the keys that are asked for most. Counted where they are served, and told by the
-//! node that leads the group.
+//! Per-vnode request counts and the hottest keys of a group. Requests are counted on the node that serves them and
+//! reported by the leader's node.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -8,14 +8,14 @@ use std::sync::{Mutex, MutexGuard, OnceLock};
 use bytes::Bytes;
 use caucus_ring::Vnode;
 
-/// The key of one request in so many is noted.
+/// The key of one in this many requests is sampled.
 pub(crate) const SAMPLE: u32 = 64;
-/// Keys that are noted at most; a new one then takes the place, and the count, of the one that was seen least.
+/// The maximum number of tracked keys. A new key then evicts the least frequent key and inherits its count.
 const KEYS_MAX: usize = 256;
-/// Vnodes whose counts are allocated together.
+/// The number of vnodes whose counters are allocated together.
 const CHUNK: usize = 256;
 
-/// See the module. Takes no memory before there is a request.
+/// The request counters and hot keys of one group. Counters are allocated on first use.
 #[derive(Debug, Default)]
 pub(crate) struct Load {
     chunks: Chunks,
@@ -24,7 +24,7 @@ pub(crate) struct Load {
 
 type Chunk = OnceLock<Box<[Counts]>>;
 
-/// Counts of all vnodes that there can be, chunk by chunk.
+/// The counters of all possible vnodes, in chunks.
 #[derive(Debug)]
 struct Chunks(Box<[Chunk]>);
 
@@ -41,7 +41,7 @@ struct Counts {
     writes: AtomicU32,
 }
 
-/// Requests since they were taken last.
+/// The requests to one vnode since the counters were last reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Counted {
     pub(crate) vnode: Vnode,
@@ -61,7 +61,7 @@ impl Load {
     }
 
     fn count(&self, counter: &AtomicU32, key: &[u8]) {
-        // The last of so many, so that a key that is asked for once isn't noted.
+        // Sample the last request of each interval, so that a key with a single request is not tracked.
         if counter.fetch_add(1, Ordering::Relaxed) % SAMPLE == SAMPLE - 1 {
             self.note(key);
         }
@@ -92,8 +92,7 @@ impl Load {
         &chunk[number % CHUNK]
     }
 
-    /// The requests since the last call, of vnodes that had any; and the keys with the most, with the number of their requests
-    /// that were noted.
+    /// Returns and resets the counts of all vnodes that had requests, and the hottest keys with their sample counts.
     pub(crate) fn take(&self) -> (Vec<Counted>, HashMap<Bytes, u32>) {
         let mut counted = Vec::new();
         for (number, chunk) in self.chunks.0.iter().enumerate() {
@@ -113,7 +112,7 @@ impl Load {
     }
 
     fn keys(&self) -> MutexGuard<'_, HashMap<Bytes, u32>> {
-        self.keys.lock().expect("no panic under this lock")
+        self.keys.lock().expect("the mutex is not poisoned")
     }
 }
 
@@ -122,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn busy_keys_are_noted_and_counts_begin_anew() {
+    fn hot_keys_are_sampled_and_counts_reset() {
         let load = Load::default();
         for _ in 0..10 * SAMPLE {
             load.wrote(Vnode(7), b"busy");

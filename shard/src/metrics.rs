@@ -3,7 +3,7 @@
 use metrics::{Counter, Gauge, Histogram};
 
 caucus_metrics::table! {
-    /// Writes of one log entry
+    /// Writes per log entry
     BATCH_WRITES = describe_histogram "caucus_shard_batch_writes" in Count;
     /// Writes by result
     WRITES = describe_counter "caucus_shard_writes_total" in Count by "result";
@@ -13,55 +13,55 @@ caucus_metrics::table! {
     READ_ROUND = describe_histogram "caucus_shard_read_round_requests" in Count;
     /// Reads that waited for a write of their key
     READ_WAITS = describe_counter "caucus_shard_read_waits_total" in Count;
-    /// Reads that waited for a transaction over several groups
+    /// Reads that waited for a cross-group transaction
     READ_LOCKED = describe_counter "caucus_shard_locked_reads_total" in Count;
     /// Long listings and history reads by result
     SCANS = describe_counter "caucus_shard_scans_total" in Count by "result";
-    /// Scans dropped because their caller had gone
+    /// Scans cancelled because their caller stopped waiting
     SCANS_CANCELLED = describe_counter "caucus_shard_cancelled_scans_total" in Count;
     /// Scans waiting for the node's scan budget
     SCAN_QUEUE = describe_gauge "caucus_shard_scan_queue_requests" in Count;
-    /// Writes that waited for a transaction over several groups
+    /// Writes that waited for a cross-group transaction
     WRITE_LOCKED = describe_counter "caucus_shard_locked_writes_total" in Count;
-    /// Attempts of transactions over several groups by result, at the coordinator
+    /// Cross-group transaction attempts by result, counted at the coordinator
     TXNS = describe_counter "caucus_shard_transactions_total" in Count by "result";
-    /// Time of a committed transaction over several groups
+    /// Latency of committed cross-group transactions
     TXN_SECONDS = describe_histogram "caucus_shard_transaction_seconds" in Seconds;
-    /// Past records removed by compaction
+    /// History records removed by compaction
     COMPACTED = describe_counter "caucus_shard_compacted_records_total" in Count;
-    /// Transactions over several groups that were ended for a lost driver
+    /// Cross-group transactions resolved by recovery after a coordinator failure
     RECOVERED = describe_counter "caucus_shard_recovered_transactions_total" in Count;
-    /// Times that watchers needed what memory had no more of
+    /// Watch reads of history that was no longer in memory
     WATCH_PAST = describe_counter "caucus_shard_watch_past_reads_total" in Count;
-    /// Rounds to show watchers that nothing older follows
+    /// Rounds that advanced the resolved revision for watches
     WATCH_MARKS = describe_counter "caucus_shard_watch_marks_total" in Count;
-    /// Leases that are at home in groups led here
+    /// Leases homed in groups that this node leads
     LEASES = describe_gauge "caucus_shard_leases" in Count;
-    /// Leases that have ended or begun to, by reason
+    /// Leases that have ended or started to end, by reason
     LEASES_ENDED = describe_counter "caucus_shard_ended_leases_total" in Count by "reason";
-    /// Keepalives that found their lease
+    /// Keepalives that renewed a lease
     KEEPALIVES = describe_counter "caucus_shard_keepalives_total" in Count;
-    /// Time for a block of revisions
+    /// Latency of oracle requests for a block of revisions
     ASK_SECONDS = describe_histogram "caucus_shard_ask_seconds" in Seconds;
-    /// Asks for revisions given up as too slow
+    /// Oracle requests abandoned after a timeout
     ASKS_VOID = describe_counter "caucus_shard_void_asks_total" in Count;
-    /// Asks for revisions without an answer
+    /// Oracle requests that failed
     ASKS_FAILED = describe_counter "caucus_shard_failed_asks_total" in Count;
     /// Writes waiting in the fullest sequencer queue
     WRITE_QUEUE = describe_gauge "caucus_shard_write_queue_requests" in Count;
     /// Reads waiting in the fullest read queue
     READ_QUEUE = describe_gauge "caucus_shard_read_queue_requests" in Count;
-    /// Vnodes that groups led here gave to others
+    /// Vnodes moved out of groups that this node leads
     MOVED_VNODES = describe_counter "caucus_shard_moved_vnodes_total" in Count;
-    /// Bytes that were told to other groups with vnodes
+    /// Bytes sent to other groups by vnode moves
     MOVED_BYTES = describe_counter "caucus_shard_moved_bytes_total" in Bytes;
-    /// Time for which moving vnodes stood still
+    /// Time for which moving vnodes were frozen
     MOVE_STILL = describe_histogram "caucus_shard_move_still_seconds" in Seconds;
-    /// Steps of the conversion to format level 7 in groups led here
+    /// Steps of the conversion to format level 7 in groups that this node leads
     CONVERSION_STEPS = describe_counter "caucus_shard_conversion_steps_total" in Count;
-    /// Estimate of the data that groups led here have yet to convert to format level 7
+    /// Estimated data still to convert to format level 7 in groups that this node leads
     UNCONVERTED = describe_gauge "caucus_shard_unconverted_bytes" in Bytes;
-    /// Time from proposing an entry to its answer
+    /// Time from proposing a log entry to receiving its result
     ENTRY_SECONDS = describe_histogram "caucus_shard_entry_seconds" in Seconds;
 }
 
@@ -141,7 +141,7 @@ impl Meters {
     }
 }
 
-/// Of all groups that are led here.
+/// Returns the gauge of leases in all groups that this node leads.
 pub(crate) fn leases() -> Gauge {
     metrics::gauge!(LEASES)
 }

@@ -1,37 +1,37 @@
-//! Settings of the data groups of a node.
+//! Options of the data groups of a node.
 
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-/// Settings that all data groups of a node share.
+/// Options that all data groups of a node share.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Writes of one log entry.
+    /// The maximum number of writes per log entry.
     pub batch_writes_max: usize,
-    /// Bytes of writes in one log entry; the first goes in any case.
+    /// The maximum bytes of writes per log entry. The first write is always included.
     pub batch_bytes_max: usize,
-    /// Writes that may wait for a group's sequencer.
+    /// The capacity of a group's sequencer queue.
     pub queue_writes_max: usize,
-    /// Reads that may wait for a group's confirmation.
+    /// The maximum number of reads waiting for a group's leadership confirmation.
     pub queue_reads_max: usize,
-    /// The threads of each class of scans on a node. More threads than cores only cost memory.
+    /// The number of threads per scan class on a node. More threads than cores only cost memory.
     pub long_reads_max: usize,
     /// Multiplies the scan budget that applies while the node serves writes or point reads; 0 counts as 1.
     pub scan_cores: u32,
-    /// Log entries of a group under way at the same time.
+    /// The maximum number of in-flight log entries per group.
     pub entries_under_way_max: usize,
-    /// While an entry of the group is under way, the next one waits for so many writes...
+    /// While an entry is in flight, the next batch waits for this many writes or for `beside_bytes_min`.
     pub beside_writes_min: usize,
-    /// ... or for so many bytes of them.
+    /// While an entry is in flight, the next batch waits for this many bytes or for `beside_writes_min`.
     pub beside_bytes_min: usize,
-    /// An ask for revisions that isn't answered within this is void: see `Sequencer`. A group whose asks take
-    /// longer gives them more: see `AdaptiveTimeout`.
+    /// The timeout after which an oracle request is abandoned; see `Sequencer`. A group with a slower oracle extends
+    /// it; see `AdaptiveTimeout`.
     pub ask_timeout: Duration,
-    /// Requests that clients named (`Idempotency-Key`) are remembered for this long at least.
+    /// The minimum retention of idempotency keys (`Idempotency-Key`).
     pub idempotency_window: Duration,
-    /// Names that a group remembers at most: beyond, new ones are refused until old ones are forgotten.
+    /// The maximum number of idempotency keys per group. At the limit, new keys are rejected until old ones expire.
     pub idempotency_keys_max: usize,
-    /// Moving vnodes are copied no faster than this, in bytes a second, while they are served.
+    /// The rate limit, in bytes per second, for copying moving vnodes while they are still served.
     pub move_bytes_per_second: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The parts of a group's replica that all of its tasks work with.
+//! The state that all tasks of a replica share.
 
 use std::sync::{Arc, Mutex};
 
@@ -18,28 +18,28 @@ use crate::write::inflight::InFlight;
 /// The replica of one group on this node.
 pub(crate) struct Replica {
     pub(crate) group: Group,
-    /// Its state, as readers may see it.
+    /// The state that is visible to readers.
     pub(crate) published: Arc<ReplicaView>,
-    /// The writes that its leader has asked revisions for.
+    /// The writes for which the leader has requested revisions.
     pub(crate) inflight: Arc<InFlight>,
-    /// The attempts of transactions over groups that its leader works on.
+    /// The cross-group transaction attempts that the leader is driving.
     pub(crate) driven: Arc<LiveAttempts>,
     pub(crate) idempotency_clock: Mutex<IdempotencyClock>,
-    /// Of what another group sends with its vnodes.
+    /// Orders the parts that another group sends during a vnode move.
     pub(crate) parts: PartOrder,
-    /// Of all groups of the node.
+    /// Shared by all groups of the node.
     pub(crate) scans: Arc<Scans>,
-    /// Of all groups of the node.
+    /// Shared by all groups of the node.
     pub(crate) meters: Arc<Meters>,
 }
 
 impl Replica {
-    /// Has the group execute a command that does no harm if it is executed twice.
+    /// Proposes an idempotent command and waits for its result.
     pub(crate) async fn propose(&self, term: u64, command: CommandBody) -> Result<Reply, Failure> {
         self.begin(term, command).await?.await
     }
 
-    /// The same: on return the command has its place in the log, and the future is its reply.
+    /// Like `propose`, but returns once the command has its position in the log. The future resolves to its reply.
     pub(crate) async fn begin(
         &self,
         term: u64,
@@ -53,17 +53,17 @@ impl Replica {
         Ok(async move { answer.await.map_err(unproposed) })
     }
 
-    /// For an entry of a term: the time of its names, and the one before which names are forgotten.
+    /// Returns, for an entry of this term, the timestamp of its idempotency keys and the time before which keys expire.
     pub(crate) fn idempotency_time(&self, term: u64) -> (u64, u64) {
         let mut time = self
             .idempotency_clock
             .lock()
-            .expect("no panic under this lock");
+            .expect("the mutex is not poisoned");
         time.now(term, self.published.names())
     }
 
-    /// Whether one more request may be named: also if there will be room, as an entry forgets what is too old before it
-    /// is executed. What isn't led here is refused elsewhere.
+    /// Whether another idempotency key fits. Expired keys do not count, because an entry evicts them before it
+    /// executes. Returns `true` on a follower, where the request is rejected later.
     pub(crate) fn has_room_for_idempotency_key(&self, names_max: usize) -> bool {
         let (names, leadership) = (self.published.names(), self.group.leadership());
         if names.count < names_max || !leadership.here {

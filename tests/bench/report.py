@@ -124,7 +124,7 @@ def markdown(lines: list[list[str]]) -> str:
 
 
 def section(run: dict[str, Any], results: Results, rows: list[Row]) -> str:
-    """The generated part of docs/benchmarks.md."""
+    """The generated part of docs/reference/benchmarks.md."""
     versions = ", ".join(f"{name} {version}" for name, version in run["versions"].items())
     how = f"""\
 | | |

@@ -1,4 +1,4 @@
-//! The program's own `getrandom` must be found by crates that look it up while running.
+//! Exports the simulator's `getrandom`, so that crates that resolve the symbol at run time find it.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

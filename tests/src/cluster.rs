@@ -1,4 +1,4 @@
-//! A cluster of real processes, made by `caucus dev`.
+//! A cluster of real processes, started by `caucus dev`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,14 +16,14 @@ use crate::ports;
 use crate::process::{self, Process, command_of, is_alive, send};
 use crate::wait::{wait_for, wait_until};
 
-/// Generous: two cores may be busy with everything else.
+/// The startup timeout. It is generous because the host may have only two cores, both busy.
 pub const START_LIMIT: Duration = Duration::from_secs(60);
 const STOP_LIMIT: Duration = Duration::from_secs(30);
-/// Nodes that can join a cluster.
+/// The maximum number of nodes that can join a cluster.
 const JOINED_MAX: u32 = 3;
 
-/// Clusters that a test binary has at a time: they wait for most of the time, and more would make each other's elections
-/// late.
+/// The maximum number of concurrent clusters in a test binary. Clusters are mostly idle, but more of them would delay
+/// each other's elections.
 const TURNS: u32 = 2;
 static TAKEN: Mutex<u32> = Mutex::new(0);
 static GIVEN_BACK: Condvar = Condvar::new();
@@ -32,12 +32,12 @@ fn taken() -> MutexGuard<'static, u32> {
     TAKEN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The right to have a cluster.
+/// A permit to run a cluster.
 #[derive(Debug)]
 pub(crate) struct Turn(());
 
 impl Turn {
-    /// Waits for it.
+    /// Blocks until a permit is available.
     pub(crate) fn take() -> Turn {
         let turns = GIVEN_BACK.wait_while(taken(), |taken| *taken >= TURNS);
         *turns.unwrap_or_else(PoisonError::into_inner) += 1;
@@ -55,20 +55,20 @@ impl Drop for Turn {
 /// The settings of a cluster.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Nodes.
+    /// The number of nodes.
     pub nodes: u32,
-    /// Further options of `caucus dev`.
+    /// Additional arguments for `caucus dev`.
     pub args: Vec<String>,
-    /// Environment of `caucus dev` and the nodes that it starts.
+    /// Environment variables for `caucus dev` and the nodes that it starts.
     pub env: Vec<(String, String)>,
-    /// Whether the nodes can lose power.
+    /// Whether power loss can be simulated for the nodes.
     pub has_power: bool,
-    /// The places at which its nodes fail; none: they are what is shipped.
+    /// The armed fail points. With `None`, the nodes run the release binary.
     armed: Option<String>,
 }
 
 impl Options {
-    /// So many nodes, all else as it is by default.
+    /// Returns the default options for a cluster of `nodes` nodes.
     pub fn nodes(nodes: u32) -> Options {
         Options {
             nodes,
@@ -79,27 +79,26 @@ impl Options {
         }
     }
 
-    /// With nodes that can lose power.
+    /// Enables power loss simulation.
     pub fn power(mut self) -> Options {
         self.has_power = true;
         self
     }
 
-    /// Of nodes that die, stall or fail at these places (`caucus_planted::POINTS_VARIABLE`); not those that
-    /// are revived.
+    /// Arms fail points (`caucus_planted::POINTS_VARIABLE`) at which the nodes crash, stall or fail. Does not apply to
+    /// restarted nodes.
     pub fn armed(mut self, places: &str) -> Options {
         self.armed = Some(places.to_owned());
         self
     }
 
-    /// With a variable of the environment, for `caucus dev` and the nodes that it starts; not for those
-    /// that are revived.
+    /// Sets an environment variable for `caucus dev` and the nodes that it starts. Does not apply to restarted nodes.
     pub fn env(mut self, name: &str, value: &str) -> Options {
         self.env.push((name.to_owned(), value.to_owned()));
         self
     }
 
-    /// With a field of the configuration.
+    /// Sets a configuration field.
     pub fn set(mut self, assignment: &str) -> Options {
         self.args
             .extend(["--set".to_owned(), assignment.to_owned()]);
@@ -107,21 +106,21 @@ impl Options {
     }
 }
 
-/// A running cluster, or one that is down and has data.
+/// A cluster that is running, or is stopped and keeps its data.
 #[derive(Debug)]
 pub struct Cluster {
     options: Options,
     port: u16,
     dev: Option<Process>,
     revived: Vec<Option<Process>>,
-    /// The nodes that joined later, after those of `dev`.
+    /// The number of nodes that joined later. Their ids follow those of the `dev` nodes.
     joined: u32,
     data: PathBuf,
-    /// The place of the data directories, if not the file system of the test.
+    /// The dedicated file systems that hold the data directories, if any.
     disks: Option<Disks>,
-    /// The synced bytes of the nodes, if they can lose power.
+    /// Tracks the bytes that the nodes have synced, if power loss simulation is enabled.
     power: Option<Power>,
-    /// Once it has served its addresses are known to it, and stay.
+    /// Whether the cluster has ever been ready. From then on its addresses are persisted and cannot change.
     has_served: bool,
     // Dropped after the processes.
     dir: TempDir,
@@ -129,21 +128,20 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a new cluster and waits until it serves.
+    /// Starts a new cluster and waits until it is ready.
     pub fn start(options: Options) -> Cluster {
         let mut cluster = Cluster::prepare(options);
         cluster.up();
         cluster
     }
 
-    /// A cluster that isn't started yet.
+    /// Creates a cluster without starting it.
     pub fn prepare(options: Options) -> Cluster {
         let turn = Turn::take();
-        let dir = tempfile::tempdir().expect("a temporary directory");
+        let dir = tempfile::tempdir().expect("failed to create a temporary directory");
         let data = dir.path().join("data");
         let power = options.has_power.then(|| {
-            Power::watch(&data, &dir.path().join("power"))
-                .expect("the test's directory can be written")
+            Power::watch(&data, &dir.path().join("power")).expect("the test directory is writable")
         });
         Cluster {
             port: ports::free_base(options.nodes + JOINED_MAX),
@@ -160,7 +158,7 @@ impl Cluster {
         }
     }
 
-    /// With one more field of the configuration, of a cluster that isn't started yet.
+    /// Sets a configuration field of a cluster that has not been started.
     #[must_use]
     pub fn with(mut self, assignment: &str) -> Cluster {
         let field = ["--set".to_owned(), assignment.to_owned()];
@@ -168,21 +166,21 @@ impl Cluster {
         self
     }
 
-    /// Gives these nodes file systems of their own; an error if this machine won't let us.
+    /// Mounts a dedicated file system for each of `nodes`. Returns an error if the host does not permit the mount.
     pub fn mount_disks(&mut self, nodes: &[u32], size: &str) -> Result<(), String> {
         let dirs: Vec<PathBuf> = nodes.iter().map(|node| self.node_dir(*node)).collect();
         self.disks = Some(Disks::mount(&dirs, size)?);
         Ok(())
     }
 
-    /// Starts all nodes on what data there is, and waits until they serve.
+    /// Starts all nodes on their existing data, if any, and waits until they are ready.
     pub fn up(&mut self) {
-        assert!(self.dev.is_none(), "it is up");
+        assert!(self.dev.is_none(), "the cluster is already running");
         let mut attempts = 3;
         loop {
             attempts -= 1;
             let mut dev = self.spawn();
-            let outcome = wait_for("the cluster to serve", START_LIMIT, || {
+            let outcome = wait_for("the cluster to become ready", START_LIMIT, || {
                 let ready = dev.stdout().contains("ready ");
                 ready.then_some(Ok(())).or_else(|| dev.ended().map(Err))
             });
@@ -194,7 +192,7 @@ impl Cluster {
                     self.has_served = true;
                     return self.dev = Some(dev);
                 }
-                // Somebody took a port since we looked.
+                // Another process bound one of the ports after the check.
                 Err(_) if attempts > 0 && dev.stderr().contains("in use") && !self.has_served => {
                     drop(dev);
                     self.nodes().for_each(|node| clear(&self.node_dir(node)));
@@ -205,27 +203,29 @@ impl Cluster {
         }
     }
 
-    /// The layout that an operator would have made: the directories of the nodes, and their
-    /// configurations.
+    /// Marks the files that an operator would have created as durable: the node directories and their configuration
+    /// files.
     fn settle_layout(&self) {
         let Some(power) = &self.power else { return };
-        power.settle(&self.data).expect("it is there");
+        power.settle(&self.data).expect("the data directory exists");
         for node in self.nodes() {
             let config = self.node_dir(node).join("caucus.toml");
-            power.settle(&config).expect("it is there");
+            power
+                .settle(&config)
+                .expect("the configuration file exists");
         }
     }
 
-    /// Starts all nodes, which may not want to.
+    /// Starts all nodes without waiting. Startup may fail.
     pub fn try_up(&mut self) -> &mut Process {
-        assert!(self.dev.is_none(), "it is up");
+        assert!(self.dev.is_none(), "the cluster is already running");
         let dev = self.spawn();
         self.dev.insert(dev)
     }
 
     fn spawn(&self) -> Process {
         let (nodes, port) = (self.options.nodes.to_string(), self.port.to_string());
-        let data = self.data.to_str().expect("a plain path");
+        let data = self.data.to_str().expect("the path is valid UTF-8");
         let args = [
             "dev",
             "--nodes",
@@ -243,14 +243,17 @@ impl Cluster {
         Process::start_nodes(command, self.dir.path(), "dev")
     }
 
-    /// The numbers of the nodes.
+    /// Returns the node ids.
     pub fn nodes(&self) -> std::ops::RangeInclusive<u32> {
         1..=self.options.nodes + self.joined
     }
 
-    /// Starts a node that joins by way of others, and waits until it serves; its number.
+    /// Starts a node that joins through seed nodes, waits until it is ready, and returns its id.
     pub fn join(&mut self) -> u32 {
-        assert!(self.joined < JOINED_MAX, "there are no ports for more");
+        assert!(
+            self.joined < JOINED_MAX,
+            "no ports are reserved for more nodes"
+        );
         self.joined += 1;
         self.revived.push(None);
         let node = *self.nodes().end();
@@ -258,16 +261,16 @@ impl Cluster {
         node
     }
 
-    /// The command line of a node that was started by itself.
+    /// Returns the arguments that start a node outside `caucus dev`.
     fn words_of(&self, node: u32) -> Vec<String> {
         let dir = self.node_dir(node);
-        let dir = dir.to_str().expect("a plain path");
+        let dir = dir.to_str().expect("the path is valid UTF-8");
         if node <= self.options.nodes {
             return ["server", "--config", &format!("{dir}/caucus.toml")]
                 .map(str::to_owned)
                 .into();
         }
-        // Those of `dev` may all have gone since it joined.
+        // All `dev` nodes may have left the cluster since this node joined.
         let seeds: Vec<String> = (1..=self.options.nodes)
             .map(|seed| self.peer_address(seed))
             .collect();
@@ -286,22 +289,22 @@ impl Cluster {
         words
     }
 
-    /// The address of a node for clients.
+    /// Returns the client address of a node.
     pub fn address(&self, node: u32) -> String {
         self.address_of(node, 0)
     }
 
-    /// The address that other nodes connect to.
+    /// Returns the peer address of a node.
     pub fn peer_address(&self, node: u32) -> String {
         self.address_of(node, 1)
     }
 
     fn address_of(&self, node: u32, service: u16) -> String {
-        let index = u16::try_from(node - 1).expect("few nodes");
+        let index = u16::try_from(node - 1).expect("the node index fits in a u16");
         format!("127.0.0.1:{}", self.port + 10 * index + service)
     }
 
-    /// The URLs of all nodes, separated by commas.
+    /// Returns the URLs of all nodes, separated by commas.
     pub fn endpoints(&self) -> String {
         let urls = self
             .nodes()
@@ -309,17 +312,17 @@ impl Cluster {
         urls.collect::<Vec<_>>().join(",")
     }
 
-    /// A client of one node, which goes to no other.
+    /// Returns a client that connects only to `node`.
     pub fn client(&self, node: u32) -> Client {
         Client::new(&self.address(node))
     }
 
-    /// The directory of this test.
+    /// Returns the test's temporary directory.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// A node's data directory.
+    /// Returns a node's data directory.
     pub fn node_dir(&self, node: u32) -> PathBuf {
         let dir = self.data.join(format!("node-{node}"));
         match &self.disks {
@@ -328,64 +331,65 @@ impl Cluster {
         }
     }
 
-    /// The process of `caucus dev`.
+    /// Returns the `caucus dev` process.
     pub fn dev(&mut self) -> &mut Process {
-        self.dev.as_mut().expect("it is up")
+        self.dev.as_mut().expect("the cluster is running")
     }
 
-    /// The process of a node.
+    /// Returns the PID of a node.
     pub fn pid(&self, node: u32) -> u32 {
         if let Some(process) = &self.revived[node as usize - 1] {
             return process.pid();
         }
-        let said = self.dev.as_ref().expect("it is up").stderr();
+        let said = self.dev.as_ref().expect("the cluster is running").stderr();
         let begin = format!("node {node} pid ");
         let line = said.lines().find_map(|line| line.strip_prefix(&begin));
         let pid = line.and_then(|rest| rest.split(' ').next()?.parse().ok());
-        pid.expect("dev names the process of each node")
+        pid.expect("caucus dev prints the PID of each node")
     }
 
-    /// Whether the process of a node is there.
+    /// Whether a node's process is running.
     pub fn is_up(&self, node: u32) -> bool {
         is_alive(self.pid(node))
     }
 
-    /// Ends a node with SIGKILL.
+    /// Kills a node with SIGKILL.
     pub fn kill(&mut self, node: u32) {
         let pid = self.pid(node);
         send(pid, Signal::KILL);
         if let Some(mut process) = self.revived[node as usize - 1].take() {
             process.wait(STOP_LIMIT);
         }
-        wait_until("a killed node to be gone", STOP_LIMIT, || !is_alive(pid));
+        wait_until("the killed node to exit", STOP_LIMIT, || !is_alive(pid));
     }
 
-    /// Starts a node that was killed, beside `caucus dev`, which won't; waits until it serves.
+    /// Restarts a killed node and waits until it is ready. The node runs outside `caucus dev`, which does not restart
+    /// nodes.
     pub fn revive(&mut self, node: u32) {
         self.try_revive(node);
         self.await_ready(node);
     }
 
-    /// Starts a node that was killed, which may not want to.
+    /// Restarts a killed node without waiting. Startup may fail.
     pub fn try_revive(&mut self, node: u32) -> &mut Process {
         self.revive_armed(node, None)
     }
 
-    /// Starts it and doesn't wait; with places at which it fails. What it says of them is in
-    /// [`Cluster::said`].
+    /// Restarts a node with the given fail points armed, without waiting. [`Cluster::said`] returns the node's fail
+    /// point messages.
     pub fn revive_armed(&mut self, node: u32, places: Option<&str>) -> &mut Process {
         let words = self.words_of(node);
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         let name = format!("node-{node}");
         let mut command = command(places, &[], &words);
         command.envs(self.power.iter().flat_map(Power::env));
-        // The one before writes to the same files.
+        // Drop the previous process first, because it writes to the same files.
         self.revived[node as usize - 1] = None;
         let process = Process::start_nodes(command, self.dir(), &name);
         self.revived[node as usize - 1].insert(process)
     }
 
-    /// The text that a node has written to standard error since it was started last.
+    /// Returns a node's standard error since its last start.
     pub fn said(&self, node: u32) -> String {
         match (&self.revived[node as usize - 1], &self.dev) {
             (Some(process), _) => process.stderr(),
@@ -399,11 +403,11 @@ impl Cluster {
         }
     }
 
-    /// Waits until a node says that it serves; panics with what it says instead.
+    /// Waits until a node reports that it is ready. On timeout, panics with the node's last response.
     pub fn await_ready(&self, node: u32) {
         let mut client = self.client(node);
         let begun = Instant::now();
-        wait_until("a node to serve", 2 * START_LIMIT, || {
+        wait_until("the node to become ready", 2 * START_LIMIT, || {
             let answer = client.request("GET", "/readyz", &[], b"");
             let is_ready = answer.as_ref().is_ok_and(|answer| answer.status == 200);
             if !is_ready && begun.elapsed() > START_LIMIT {
@@ -412,7 +416,7 @@ impl Cluster {
                     .as_ref()
                     .map(Process::stderr);
                 panic!(
-                    "node {node} does not serve: {said}\n{}",
+                    "node {node} is not ready: {said}\n{}",
                     log.unwrap_or_default()
                 );
             }
@@ -420,7 +424,7 @@ impl Cluster {
         });
     }
 
-    /// Ends all nodes with SIGKILL, as nearly at once as can be.
+    /// Kills all nodes with SIGKILL, as close to simultaneously as possible.
     pub fn kill_all(&mut self) {
         let pids: Vec<u32> = self.nodes().map(|node| self.pid(node)).collect();
         for pid in &pids {
@@ -428,20 +432,20 @@ impl Cluster {
         }
         self.revived.iter_mut().for_each(|process| *process = None);
         for pid in pids {
-            wait_until("a killed node to be gone", STOP_LIMIT, || !is_alive(pid));
+            wait_until("the killed node to exit", STOP_LIMIT, || !is_alive(pid));
         }
-        // With no node left `dev` has nothing to do.
-        let mut dev = self.dev.take().expect("it is up");
+        // `dev` exits when no node is left.
+        let mut dev = self.dev.take().expect("the cluster is running");
         assert_eq!(dev.wait(STOP_LIMIT), Some(1), "{}", dev.stderr());
     }
 
-    /// All nodes lose power at once; they stay down.
+    /// Simulates simultaneous power loss on all nodes. The nodes stay down.
     pub fn lose_power(&mut self, loss: Loss, random: &mut Random) -> Lost {
         self.kill_all();
         self.cut(&self.data, loss, random)
     }
 
-    /// One node loses power; it stays down.
+    /// Simulates power loss on one node. The node stays down.
     pub fn lose_power_of(&mut self, node: u32, loss: Loss, random: &mut Random) -> Lost {
         self.kill(node);
         self.cut(&self.node_dir(node), loss, random)
@@ -450,28 +454,30 @@ impl Cluster {
     fn cut(&self, dir: &Path, loss: Loss, random: &mut Random) -> Lost {
         self.power()
             .cut(dir, loss, random)
-            .expect("files of the dead can be cut")
+            .expect("failed to simulate power loss on the stopped node's files")
     }
 
-    /// The synced bytes of the nodes.
+    /// Returns the tracker of the bytes that the nodes have synced.
     pub fn power(&self) -> &Power {
-        self.power.as_ref().expect("these nodes can lose power")
+        self.power
+            .as_ref()
+            .expect("power loss simulation is enabled")
     }
 
-    /// Ends everything in good order.
+    /// Shuts down the cluster gracefully.
     pub fn down(&mut self) {
         for process in self.revived.iter_mut().filter_map(Option::take) {
             let mut process = process;
             process.signal(Signal::TERM);
             assert_eq!(process.wait(STOP_LIMIT), Some(0), "{}", process.stderr());
         }
-        let mut dev = self.dev.take().expect("it is up");
+        let mut dev = self.dev.take().expect("the cluster is running");
         dev.signal(Signal::TERM);
         assert_eq!(dev.wait(STOP_LIMIT), Some(0), "{}", dev.stderr());
     }
 }
 
-/// Of what is shipped, or of nodes that fail at these places.
+/// Returns a command for the release binary or, if fail points are armed, for the planted binary.
 fn command(armed: Option<&str>, before: &[String], args: &[&str]) -> Command {
     let Some(places) = armed else {
         return command_of(&process::caucus(), before, args);
@@ -481,7 +487,7 @@ fn command(armed: Option<&str>, before: &[String], args: &[&str]) -> Command {
     command
 }
 
-/// Empties a directory and leaves it standing: it may be a mount.
+/// Empties a directory without removing it, because it may be a mount point.
 fn clear(dir: &Path) {
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         let path = entry.path();
@@ -504,6 +510,6 @@ impl Drop for Cluster {
                 }
             }
         }
-        // Killing `dev` takes its nodes along: they asked the system for that.
+        // Killing `dev` also terminates its nodes, which have set a parent-death signal.
     }
 }

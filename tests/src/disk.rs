@@ -1,31 +1,31 @@
-//! Small file systems in memory, for as long as a test runs.
+//! Small in-memory file systems that last for the duration of a test.
 //!
-//! They are mounted in a mount namespace of their own, which one process keeps open. Its standard input
-//! is a pipe from the test: when the test ends, however it ends, so does that process, and with the last
-//! process inside the namespace goes, and the mounts with it. Who isn't root gets one inside a user
-//! namespace, where the machine allows that.
+//! The file systems are mounted in a private mount namespace, which a holder process keeps open. The holder's standard
+//! input is a pipe from the test, so the holder exits however the test ends. The namespace and its mounts disappear
+//! with the last process inside. A non-root user gets the mount namespace inside a user namespace, if the host allows
+//! it.
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// Mounts one file system at each argument, says so, and waits for the end of the test.
+/// A script that mounts a file system at each argument, prints `mounted`, and waits for the test to end.
 const HOLD: &str = "for dir do mount -t tmpfs -o size=$SIZE tmpfs \"$dir\" || exit 1; done; \
                     echo mounted; exec cat";
 
-/// File systems that only processes started through [`Disks::enter`] see at their place.
+/// File systems whose mount points are visible only to processes started through [`Disks::enter`].
 #[derive(Debug)]
 pub struct Disks {
-    /// Dropping it closes its standard input.
+    /// The process that keeps the namespace open. Dropping it closes its standard input.
     holder: Child,
     namespaces: &'static [&'static str],
 }
 
 impl Disks {
-    /// Mounts a file system of `size` at each of the paths; an error if this machine won't let us.
+    /// Mounts a file system of `size` at each path. Returns an error if the host does not permit the mount.
     pub fn mount(paths: &[PathBuf], size: &str) -> Result<Disks, String> {
         for path in paths {
-            std::fs::create_dir_all(path).expect("the test's directory can be written");
+            std::fs::create_dir_all(path).expect("the test directory is writable");
         }
         hold(paths, size, &["--mount"]).or_else(|as_root| {
             let as_user = hold(paths, size, &["--user", "--map-root-user", "--mount"]);
@@ -33,7 +33,7 @@ impl Disks {
         })
     }
 
-    /// The words before the command line of a process that is to see them.
+    /// Returns the command prefix that runs a process inside the mount namespace.
     pub fn enter(&self) -> Vec<String> {
         let mut words = vec![
             "nsenter".to_owned(),
@@ -48,9 +48,9 @@ impl Disks {
         words
     }
 
-    /// The place where the test finds what the processes inside find at `path`.
+    /// Returns the path through which the test can access `path` inside the namespace.
     pub fn seen(&self, path: &Path) -> PathBuf {
-        let inside = path.strip_prefix("/").expect("an absolute path");
+        let inside = path.strip_prefix("/").expect("the path is absolute");
         Path::new(&format!("/proc/{}/root", self.holder.id())).join(inside)
     }
 }
@@ -69,7 +69,7 @@ fn hold(
         .spawn()
         .map_err(|error| format!("unshare: {error}"))?;
     let mut line = String::new();
-    let stdout = holder.stdout.take().expect("it is piped");
+    let stdout = holder.stdout.take().expect("stdout is piped");
     let read = BufReader::new(stdout).read_line(&mut line);
     let mut disks = Disks { holder, namespaces };
     match read {
@@ -80,7 +80,7 @@ fn hold(
 
 impl Disks {
     fn last_words(&mut self) -> String {
-        let stderr = self.holder.stderr.take().expect("it is piped");
+        let stderr = self.holder.stderr.take().expect("stderr is piped");
         let text = std::io::read_to_string(stderr).unwrap_or_default();
         text.trim().replace('\n', "; ")
     }
@@ -88,7 +88,7 @@ impl Disks {
 
 impl Drop for Disks {
     fn drop(&mut self) {
-        // It may have ended; then there is nothing to kill.
+        // The process may have exited already.
         let _ = self.holder.kill();
         let _ = self.holder.wait();
     }

@@ -1,26 +1,26 @@
-//! A cluster that speaks TLS and checks rights.
+//! A cluster with TLS and authentication enabled.
 
 use std::path::PathBuf;
 
 use crate::process::{Finished, run};
 use crate::{Cluster, Options};
 
-/// See the module.
+/// A running cluster with TLS, authentication and a root user.
 #[derive(Debug)]
 pub struct Guarded {
     /// The cluster.
     pub cluster: Cluster,
-    /// Its nodes, as `https://`.
+    /// The `https://` URLs of the nodes.
     pub endpoints: String,
-    /// The authority that has signed their certificates.
+    /// The certificate of the CA that signed the node certificates.
     pub ca: PathBuf,
 }
 
 impl Guarded {
-    /// The name and the password of who may do everything.
+    /// The name and password of the root user.
     pub const ROOT: &str = "root:secret";
 
-    /// Starts so many nodes.
+    /// Starts a cluster of `nodes` nodes.
     pub fn start(nodes: u32) -> Guarded {
         let mut options = Options::nodes(nodes);
         options.args.push("--tls".to_owned());
@@ -28,7 +28,10 @@ impl Guarded {
         let data = cluster.node_dir(1);
         let guarded = Guarded {
             endpoints: cluster.endpoints().replace("http://", "https://"),
-            ca: data.parent().expect("the cluster's").join("ca.crt"),
+            ca: data
+                .parent()
+                .expect("the node directory has a parent")
+                .join("ca.crt"),
             cluster,
         };
         for words in [
@@ -42,7 +45,7 @@ impl Guarded {
         guarded
     }
 
-    /// Runs a command as who may do everything.
+    /// Runs a command as the root user.
     pub fn run(&self, words: &str) -> Finished {
         let (endpoints, ca) = (&self.endpoints, self.ca.display());
         let who = Guarded::ROOT;

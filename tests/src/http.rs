@@ -1,5 +1,5 @@
-//! HTTP/1.1 with nothing hidden: a request is the bytes that the test gives, and a connection is used
-//! until the server or the test closes it.
+//! A low-level HTTP/1.1 client. A request consists of exactly the bytes that the test supplies, and a connection is
+//! reused until the server or the test closes it.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -9,41 +9,41 @@ use std::time::Duration;
 use serde_json::Value;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longer than any deadline of the server: it has to answer by itself.
+/// The response timeout. It exceeds every server deadline, so the server must respond on its own.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
-/// An answer.
+/// An HTTP response.
 #[derive(Debug, Clone)]
 pub struct Answer {
     /// The status code.
     pub status: u16,
-    /// Names in lower case.
+    /// The headers, with lower-case names.
     pub headers: Vec<(String, String)>,
     /// The body.
     pub body: Vec<u8>,
 }
 
 impl Answer {
-    /// A header's value.
+    /// Returns the value of a header.
     pub fn header(&self, name: &str) -> Option<&str> {
         let found = self.headers.iter().find(|(found, _)| found == name);
         found.map(|(_, value)| value.as_str())
     }
 
-    /// The body as JSON; panics if it is none.
+    /// Parses the body as JSON. Panics if the body is not valid JSON.
     #[track_caller]
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body)
             .unwrap_or_else(|error| panic!("{error} in {} {}", self.status, self.text()))
     }
 
-    /// The body as text, for messages.
+    /// Returns the body as text, for diagnostics.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    /// The JSON of what was done, null without a body; panics if the answer says anything else.
+    /// Returns the JSON body of a successful response, or null if the body is empty. Panics on any other status.
     #[track_caller]
     pub fn done(&self) -> Value {
         assert!(self.status < 300, "{} {}", self.status, self.text());
@@ -53,7 +53,7 @@ impl Answer {
         }
     }
 
-    /// The `code` of a problem; panics if the answer is none.
+    /// Returns the `code` of a problem response. Panics if the response is not a problem.
     #[track_caller]
     pub fn problem_code(&self) -> String {
         let kind = self.header("content-type");
@@ -68,21 +68,21 @@ impl Answer {
         code.unwrap_or_else(|| panic!("no code in {}", self.text()))
     }
 
-    /// Panics unless it is a problem with this status and `code`.
+    /// Asserts that the response is a problem with this status and `code`.
     #[track_caller]
     pub fn assert_problem(&self, status: u16, code: &str) {
         let found = (self.status, self.problem_code());
         assert_eq!(found, (status, code.to_owned()), "{}", self.text());
     }
 
-    /// Whether the server says that the same request may succeed later.
+    /// Whether the server marked the error as retryable.
     pub fn is_retryable(&self) -> bool {
         self.header("content-type") == Some("application/problem+json")
             && self.json()["retryable"] == Value::Bool(true)
     }
 }
 
-/// One connection.
+/// An HTTP connection.
 #[derive(Debug)]
 pub struct Connection {
     stream: BufReader<TcpStream>,
@@ -90,7 +90,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects.
+    /// Connects to `address`.
     pub fn open(address: &str) -> io::Result<Connection> {
         let parsed: SocketAddr = address.parse().map_err(io::Error::other)?;
         let stream = TcpStream::connect_timeout(&parsed, CONNECT_TIMEOUT)?;
@@ -103,7 +103,7 @@ impl Connection {
         })
     }
 
-    /// Sends a request with a body of known length, and reads the answer.
+    /// Sends a request with a body of known length and reads the response.
     pub fn exchange(
         &mut self,
         method: &str,
@@ -133,7 +133,7 @@ impl Connection {
         stream.write_all(body)
     }
 
-    /// Sends bytes as they are, and reads the answer if there is one. `ends`: nothing more will come.
+    /// Sends raw bytes and reads the response, if any. If `ends` is set, closes the write half after sending.
     pub fn send_raw(&mut self, bytes: &[u8], ends: bool) -> io::Result<Answer> {
         let stream = self.stream.get_mut();
         stream.write_all(bytes)?;
@@ -143,9 +143,9 @@ impl Connection {
         self.read_answer("")
     }
 
-    /// Sets the time that a read waits.
+    /// Sets the read timeout.
     pub(crate) fn set_patience(&self, patience: Duration) {
-        // A socket that is there takes any time but zero.
+        // An open socket accepts any nonzero timeout.
         let _ = self.stream.get_ref().set_read_timeout(Some(patience));
     }
 
@@ -192,14 +192,14 @@ impl Connection {
         })
     }
 
-    /// Appends one chunk; false after the last one.
+    /// Appends one chunk to `body`. Returns false after the last chunk.
     pub(crate) fn read_chunk(&mut self, body: &mut Vec<u8>) -> io::Result<bool> {
         let mut line = String::new();
         self.stream.read_line(&mut line)?;
         let size = line.split(';').next().unwrap_or_default().trim();
         let size = usize::from_str_radix(size, 16).map_err(io::Error::other)?;
         let begin = body.len();
-        // The line break behind the chunk comes along and goes again.
+        // Read the CRLF after the chunk too, then discard it.
         body.resize(begin + size + 2, 0);
         self.stream.read_exact(&mut body[begin..])?;
         body.truncate(begin + size);
@@ -207,7 +207,7 @@ impl Connection {
     }
 }
 
-/// A client of one node that connects when it has to.
+/// A client of one node that connects on demand.
 #[derive(Debug)]
 pub struct Client {
     address: String,
@@ -216,7 +216,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Nothing is connected yet.
+    /// Creates a client without connecting.
     pub fn new(address: &str) -> Client {
         Client {
             address: address.to_owned(),
@@ -225,13 +225,13 @@ impl Client {
         }
     }
 
-    /// Sets the time that an answer is waited for.
+    /// Sets the response timeout.
     pub fn set_patience(&mut self, patience: Duration) {
         self.patience = patience;
         self.connection = None;
     }
 
-    /// One request. After an error it is unknown what the server did; the next request connects anew.
+    /// Sends one request. After an error the outcome is unknown, and the next request reconnects.
     pub fn request(
         &mut self,
         method: &str,
@@ -254,12 +254,12 @@ impl Client {
         Ok(answer)
     }
 
-    /// One request with JSON; null: without a body.
+    /// Sends one request with a JSON body, or without a body if `body` is null.
     pub fn try_send(&mut self, method: &str, target: &str, body: &Value) -> io::Result<Answer> {
         self.try_send_as(None, (method, target), body)
     }
 
-    /// [`try_send`](Self::try_send), under a name (`Idempotency-Key`), so that it may be sent again.
+    /// Like [`try_send`](Self::try_send), but with an `Idempotency-Key`, so that the request is safe to retry.
     pub fn try_send_as(
         &mut self,
         name: Option<&str>,
@@ -275,45 +275,46 @@ impl Client {
         self.request(method, target, &headers, text.as_bytes())
     }
 
-    /// [`try_send`](Self::try_send); panics if no answer comes.
+    /// Like [`try_send`](Self::try_send), but panics if no response arrives.
     #[track_caller]
     pub fn send(&mut self, method: &str, target: &str, body: &Value) -> Answer {
         let sent = self.try_send(method, target, body);
-        sent.unwrap_or_else(|error| panic!("no answer to {method} {target}: {error}"))
+        sent.unwrap_or_else(|error| panic!("no response to {method} {target}: {error}"))
     }
 
-    /// [`try_send_as`](Self::try_send_as); panics if no answer comes.
+    /// Like [`try_send_as`](Self::try_send_as), but panics if no response arrives.
     #[track_caller]
     pub fn send_as(&mut self, name: &str, what: (&str, &str), body: &Value) -> Answer {
         let sent = self.try_send_as(Some(name), what, body);
-        sent.unwrap_or_else(|error| panic!("no answer to {what:?}: {error}"))
+        sent.unwrap_or_else(|error| panic!("no response to {what:?}: {error}"))
     }
 
-    /// [`send`](Self::send) with `GET`.
+    /// Calls [`send`](Self::send) with `GET`.
     #[track_caller]
     pub fn get(&mut self, target: &str) -> Answer {
         self.send("GET", target, &Value::Null)
     }
 
-    /// [`send`](Self::send) with `DELETE`.
+    /// Calls [`send`](Self::send) with `DELETE`.
     #[track_caller]
     pub fn delete(&mut self, target: &str) -> Answer {
         self.send("DELETE", target, &Value::Null)
     }
 
-    /// [`send`](Self::send) with `PUT`.
+    /// Calls [`send`](Self::send) with `PUT`.
     #[track_caller]
     pub fn put(&mut self, target: &str, body: &Value) -> Answer {
         self.send("PUT", target, body)
     }
 
-    /// [`send`](Self::send) with `POST`.
+    /// Calls [`send`](Self::send) with `POST`.
     #[track_caller]
     pub fn post(&mut self, target: &str, body: &Value) -> Answer {
         self.send("POST", target, body)
     }
 
-    /// [`post`](Self::post) in a thread of its own, for requests that wait; the answer comes through the channel.
+    /// Runs [`post`](Self::post) on a background thread, for blocking requests. The returned channel delivers the
+    /// response.
     pub fn post_beside(mut self, target: &str, body: Value) -> mpsc::Receiver<Answer> {
         let (sender, answers) = mpsc::channel();
         let target = target.to_owned();

@@ -1,8 +1,8 @@
-//! Short words for JSON.
+//! JSON assertions and accessors.
 
 use serde_json::Value;
 
-/// Panics unless an object has these fields with these values; it may have others.
+/// Asserts that an object has these fields with these values. Other fields are ignored.
 #[track_caller]
 pub fn assert_fields(object: &Value, expected: &Value) {
     for (name, value) in expected.as_object().expect("fields") {
@@ -10,18 +10,18 @@ pub fn assert_fields(object: &Value, expected: &Value) {
     }
 }
 
-/// The number of elements of an array; panics if it is none.
+/// Returns the length of an array. Panics if the value is not an array.
 #[track_caller]
 pub fn count(array: &Value) -> usize {
     match array {
         Value::Array(elements) => elements.len(),
-        other => panic!("no array: {other}"),
+        other => panic!("not an array: {other}"),
     }
 }
 
-/// One field of each element of an array; panics if it is none.
+/// Returns one field of each element of an array. Panics if the value is not an array.
 #[track_caller]
 pub fn fields<'a>(array: &'a Value, name: &str) -> Vec<&'a Value> {
-    let elements = array.as_array().expect("an array");
+    let elements = array.as_array().expect("the value is an array");
     elements.iter().map(|element| &element[name]).collect()
 }

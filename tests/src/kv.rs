@@ -1,4 +1,4 @@
-//! Keys and values of a cluster.
+//! Key-value requests to a cluster.
 
 use std::time::Duration;
 
@@ -8,15 +8,15 @@ use serde_json::Value;
 use crate::http::{Answer, Client};
 use crate::wait::wait_for;
 
-/// The time that a cluster with a majority may take to answer, elections included.
+/// The maximum response time of a cluster that has a quorum, including elections.
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 
-/// The path of a key.
+/// Returns the URL path of a key.
 pub fn path(key: &str) -> String {
     format!("/v1/kv/{}", encoded(key))
 }
 
-/// Reads a key, through refusals that pass; none if it doesn't exist.
+/// Reads a key, retrying transient errors. Returns `None` if the key does not exist.
 pub fn get(client: &mut Client, key: &str) -> Option<Value> {
     let answer = persistent(client, "GET", &path(key), b"");
     match answer.status {
@@ -26,9 +26,9 @@ pub fn get(client: &mut Client, key: &str) -> Option<Value> {
     }
 }
 
-/// Sets a key to JSON; panics if that isn't acknowledged.
+/// Sets a key to a JSON value. Panics if the write is not acknowledged.
 pub fn put(client: &mut Client, key: &str, value: &Value) -> Value {
-    let answer = put_once(client, key, value, &[]).expect("the node answers");
+    let answer = put_once(client, key, value, &[]).expect("the node responds");
     assert!(
         [200, 201].contains(&answer.status),
         "{} {}",
@@ -38,7 +38,7 @@ pub fn put(client: &mut Client, key: &str, value: &Value) -> Value {
     answer.json()
 }
 
-/// One attempt to set a key to JSON.
+/// Makes one attempt to set a key to a JSON value.
 pub fn put_once(
     client: &mut Client,
     key: &str,
@@ -50,13 +50,13 @@ pub fn put_once(
     client.request("PUT", &path(key), &headers, value.to_string().as_bytes())
 }
 
-/// One attempt at a transaction: status and answer, if one came.
+/// Makes one attempt to run a transaction. Returns the status and body if a response arrives.
 pub fn txn(client: &mut Client, body: &Value) -> Option<(u16, Value)> {
     let sent = client.try_send("POST", "/v1/txn", body);
     sent.ok().map(|answer| (answer.status, answer.json()))
 }
 
-/// Everything under a prefix, page after page.
+/// Lists all keys under a prefix, following pagination.
 pub fn list(client: &mut Client, prefix: &str) -> Vec<Value> {
     let base = format!("/v1/kv?limit=1000&prefix={}", encoded(prefix));
     let mut items = Vec::new();
@@ -79,10 +79,10 @@ pub fn list(client: &mut Client, prefix: &str) -> Vec<Value> {
     }
 }
 
-/// Sends a request that changes nothing until it is answered for good.
+/// Retries a read-only request until the response is not a retryable error.
 fn persistent(client: &mut Client, method: &str, target: &str, body: &[u8]) -> Answer {
     wait_for(
-        &format!("an answer to {method} {target}"),
+        &format!("a response to {method} {target}"),
         ANSWER_LIMIT,
         || {
             let answer = client.request(method, target, &[], body).ok();

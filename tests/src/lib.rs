@@ -1,28 +1,28 @@
-//! Things that the tests with real processes share.
+//! The harness for tests that run real processes.
 //!
-//! | file | does |
+//! | module | purpose |
 //! |---|---|
-//! | `cluster` | starts `caucus dev`, kills nodes, starts them again, takes all down |
-//! | `process` | one process: its output, its end, its exit code |
-//! | `ports` | ports that nobody uses |
-//! | `corruption` | a corrupt block in a table |
-//! | `disk` | file systems that are soon full |
-//! | `http` | HTTP/1.1 byte by byte, so that a test sees what a connection does |
-//! | `json` | what is said of JSON |
-//! | `kv` | keys and values over `http` |
-//! | `load` | writers that know exactly what the cluster owes them |
-//! | `metrics` | what `/metrics` says |
-//! | `packages` | the machine's package database as records |
-//! | `replicas` | whether all replicas of a group are the same |
-//! | `random` | numbers that are the same in each run (`caucus-power`'s) |
-//! | `servers` | nodes started one by one, whose network, disk and clock can be made to fail |
-//! | `strace` | syncs that are slow, or fail |
-//! | `wait` | waiting for conditions |
-//! | `stream` | answers over `http` that are read as they come |
-//! | `wires` | the network between nodes: a proxy whose wires can be cut |
-//! | `sources` | the repository's own files, for `tidy` |
+//! | `cluster` | starts `caucus dev`, kills and restarts nodes, and shuts the cluster down |
+//! | `process` | a child process: output, termination and exit code |
+//! | `ports` | finds unused ports |
+//! | `corruption` | corrupts a block of an SST file |
+//! | `disk` | small file systems that fill up quickly |
+//! | `http` | a byte-level HTTP/1.1 client that exposes connection behaviour |
+//! | `json` | JSON assertions and accessors |
+//! | `kv` | key-value requests over `http` |
+//! | `load` | writers that record and verify acknowledged writes |
+//! | `metrics` | parses `/metrics` |
+//! | `packages` | the host's package database as test records |
+//! | `replicas` | checks that all replicas of a group are identical |
+//! | `random` | deterministic random numbers (from `caucus-power`) |
+//! | `servers` | individually started nodes with network, disk and clock fault injection |
+//! | `strace` | injects slow or failing fsyncs |
+//! | `wait` | polls for conditions |
+//! | `stream` | streaming responses over `http` |
+//! | `wires` | a proxy between nodes that injects network faults |
+//! | `sources` | the repository's source files, for `tidy` |
 //!
-//! Invariant: nothing started here outlives its handle, also if the test panics.
+//! Invariant: nothing that the harness starts outlives its handle, even if the test panics.
 #![allow(
     clippy::disallowed_methods,
     reason = "real processes run on the real clock"
@@ -68,8 +68,8 @@ pub fn say_skipped(why: &str) {
     let _ = writeln!(std::io::stderr(), "SKIPPED: {test}: {why}");
 }
 
-/// Runs the parts of a test that share a cluster, one after the other. Each one's name is written as it begins, so that
-/// the output of a failed test tells which part it was.
+/// Runs the subtests that share a cluster in sequence. Prints each subtest's name as it starts, so that the output of a
+/// failed test identifies the subtest.
 #[macro_export]
 macro_rules! parts {
     ($($part:expr),+ $(,)?) => {

@@ -1,14 +1,14 @@
-//! Writers that know exactly what the cluster owes them.
+//! Writers that record acknowledged writes and verify them.
 //!
-//! Each writer is the only one of its keys, so every answer can be judged:
+//! Each key has a single writer, so every response can be checked:
 //!
-//! - a *counter* is written only at its known revision (`If-Match`). A refusal of that condition is
-//!   right only after an attempt whose outcome is unknown; else somebody applied a write twice.
-//! - a *register* is written without condition. Its version counts the writes, so it must have risen by
-//!   exactly one since the last answer, but for attempts whose outcome is unknown.
-//! - *records* are created once each, in many directories, so that all groups have some.
+//! - A *counter* is written only at its known revision (`If-Match`). The precondition may fail only after an attempt
+//!   with an unknown outcome; otherwise a write was applied twice.
+//! - A *register* is written unconditionally. Its version counts the writes, so it must have increased by exactly one
+//!   since the last response, apart from attempts with an unknown outcome.
+//! - *Records* are created once each, in many directories, so that every group holds some.
 //!
-//! An answer that says `not_applied` is taken at its word: such an attempt counts for nothing.
+//! A response with the outcome `not_applied` is trusted: the attempt is not counted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,10 +23,10 @@ use crate::kv;
 use crate::wait::wait_until;
 
 const DIRECTORIES: u64 = 16;
-/// A writer that finds nobody doesn't spin.
+/// The backoff that keeps a writer from spinning when no node is available.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Writers at work.
+/// A set of running writers.
 #[derive(Debug)]
 pub struct Load {
     stop: Arc<AtomicBool>,
@@ -35,7 +35,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts writers, each at another node first.
+    /// Starts the writers, distributed round-robin over the nodes.
     pub fn start(cluster: &Cluster, writers: usize) -> Load {
         let addresses: Vec<String> = cluster.nodes().map(|node| cluster.address(node)).collect();
         let stop = Arc::new(AtomicBool::new(false));
@@ -58,7 +58,7 @@ impl Load {
         }
     }
 
-    /// Waits until each writer has had so many more acknowledgements.
+    /// Waits until each writer has received `more` additional acknowledgements.
     pub fn await_progress(&self, more: u64, limit: Duration) {
         let now = || {
             self.acknowledged
@@ -66,18 +66,20 @@ impl Load {
                 .map(|count| count.load(Ordering::Relaxed))
         };
         let goal: Vec<u64> = now().map(|count| count + more).collect();
-        wait_until(&format!("{more} more writes of each writer"), limit, || {
-            now().zip(&goal).all(|(count, goal)| count >= *goal)
-        });
+        wait_until(
+            &format!("{more} more writes from each writer"),
+            limit,
+            || now().zip(&goal).all(|(count, goal)| count >= *goal),
+        );
     }
 
-    /// Ends the load; what the cluster owes now.
+    /// Stops the writers and returns their ledgers of acknowledged writes.
     pub fn finish(mut self) -> Vec<Ledger> {
         self.stop.store(true, Ordering::Relaxed);
         let writers = std::mem::take(&mut self.writers);
         writers
             .into_iter()
-            .map(|writer| writer.join().expect("a writer doesn't panic"))
+            .map(|writer| writer.join().expect("a writer panicked"))
             .collect()
     }
 }
@@ -88,7 +90,7 @@ impl Drop for Load {
     }
 }
 
-/// The answers to one writer, and so the keys that must be found.
+/// The writes acknowledged to one writer, which the cluster must retain.
 #[derive(Debug, Default)]
 pub struct Ledger {
     counter: Owed,
@@ -97,41 +99,41 @@ pub struct Ledger {
     violations: Vec<String>,
 }
 
-/// A key that was written many times.
+/// The expected state of a key that is written repeatedly.
 #[derive(Debug, Default, Clone)]
 struct Owed {
     key: String,
-    /// The last acknowledged value; 0: none.
+    /// The last acknowledged value, or 0 if there is none.
     value: u64,
-    /// Version and revision that came with it.
+    /// The version and revision of the last acknowledged write.
     version: u64,
     revision: u64,
-    /// Attempts since then whose outcome is unknown.
+    /// The number of later attempts with an unknown outcome.
     unknown: u64,
 }
 
 impl Ledger {
-    /// Panics unless the node has everything that was acknowledged, and nothing twice.
+    /// Asserts that the node has every acknowledged write and that no write was applied twice.
     pub fn check(&self, client: &mut Client, who: &str) {
         assert!(self.violations.is_empty(), "{:#?}", self.violations);
         assert!(
             self.counter.value > 0 && !self.records.is_empty(),
-            "the load did nothing"
+            "the workload made no progress"
         );
         let (value, version) = stored(client, &self.counter.key, who);
         let most = self.counter.value + self.counter.unknown.min(1);
         assert!(
             (self.counter.value..=most).contains(&value) && version == value,
-            "{who}: counter is {value} at version {version}, owed {:?}",
+            "{who}: counter is {value} at version {version}, expected {:?}",
             self.counter
         );
         let (value, version) = stored(client, &self.register.key, who);
         let most = self.register.version + self.register.unknown;
-        // An attempt whose outcome is unknown may take effect late, over a newer value.
+        // An attempt with an unknown outcome may be applied late and overwrite a newer value.
         let right = value == self.register.value || self.register.unknown > 0;
         assert!(
             right && (self.register.version..=most).contains(&version),
-            "{who}: register is {value} at version {version}, owed {:?}",
+            "{who}: register is {value} at version {version}, expected {:?}",
             self.register
         );
         for key in &self.records {
@@ -142,17 +144,17 @@ impl Ledger {
 }
 
 fn stored(client: &mut Client, key: &str, who: &str) -> (u64, u64) {
-    let found = kv::get(client, key).unwrap_or_else(|| panic!("{who}: {key} is lost"));
+    let found = kv::get(client, key).unwrap_or_else(|| panic!("{who}: {key} was lost"));
     (number(&found, "value"), number(&found, "version"))
 }
 
 fn number(answer: &Value, field: &str) -> u64 {
     answer[field]
         .as_u64()
-        .unwrap_or_else(|| panic!("no number `{field}` in {answer}"))
+        .unwrap_or_else(|| panic!("no numeric field `{field}` in {answer}"))
 }
 
-/// The end of an attempt.
+/// The outcome of a write attempt.
 enum Outcome {
     Done(Value),
     ConditionFailed,
@@ -214,11 +216,11 @@ impl Writer {
             Outcome::Unknown => self.ledger.counter.unknown += 1,
             Outcome::ConditionFailed if owed.unknown == 0 => {
                 self.violation(format!(
-                    "{}: refused at {revision}, only we write it",
+                    "{}: precondition failed at {revision}, but the key has no other writer",
                     owed.key
                 ));
             }
-            // The unknown attempt was applied after all.
+            // The attempt with the unknown outcome was applied.
             Outcome::ConditionFailed => {
                 if let Some(found) = self.look(&owed.key) {
                     match number(&found, "value") == next {
@@ -256,13 +258,16 @@ impl Writer {
                 }
                 let register = &mut self.ledger.register;
                 (register.value, register.version) = (next, version);
-                // Those that the version doesn't count may still come.
+                // Attempts that the version does not yet reflect may still be applied.
                 register.unknown = most - version;
                 self.acknowledge();
             }
             Outcome::NotApplied => {}
             Outcome::Unknown => self.ledger.register.unknown += 1,
-            Outcome::ConditionFailed => self.violation(format!("{}: no condition", owed.key)),
+            Outcome::ConditionFailed => self.violation(format!(
+                "{}: precondition failed on an unconditional write",
+                owed.key
+            )),
         }
     }
 
@@ -273,7 +278,9 @@ impl Writer {
             Outcome::NotApplied => {}
             Outcome::Unknown => self.creating_unknown = true,
             Outcome::ConditionFailed if !self.creating_unknown => {
-                self.violation(format!("{key}: exists, only we create it"));
+                self.violation(format!(
+                    "{key}: already exists, but the key has no other writer"
+                ));
                 self.created += 1;
             }
             Outcome::Done(_) | Outcome::ConditionFailed => {

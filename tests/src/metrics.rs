@@ -1,36 +1,36 @@
-//! The text of `/metrics`, in Prometheus' format.
+//! A parser for the Prometheus text format of `/metrics`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::http::Client;
 
-/// One number.
+/// One sample of a time series.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Sample {
-    /// With the suffixes of a histogram.
+    /// The metric name, including any histogram suffix.
     pub name: String,
-    /// By name.
+    /// The label values by label name.
     pub labels: BTreeMap<String, String>,
-    /// The number.
+    /// The sample value.
     pub value: f64,
 }
 
-/// All numbers of a node at one time.
+/// All samples from one scrape of a node.
 #[derive(Debug, Clone, Default)]
 pub struct Scrape {
-    /// Kind by family, of those that are described.
+    /// The metric type of each family that has a `TYPE` line.
     pub kinds: BTreeMap<String, String>,
-    /// Families with a text for people.
+    /// The families that have a `HELP` line.
     pub helped: BTreeSet<String>,
-    /// The numbers.
+    /// The samples.
     pub samples: Vec<Sample>,
 }
 
 impl Scrape {
-    /// Asks a node; panics if the answer has not that format.
+    /// Scrapes a node. Panics if the response is not in the Prometheus text format.
     pub fn of(client: &mut Client) -> Scrape {
         let answer = client.request("GET", "/metrics", &[], b"");
-        let answer = answer.expect("the node answers");
+        let answer = answer.expect("the node responds");
         assert_eq!(answer.status, 200, "{}", answer.text());
         let mut scrape = Scrape::default();
         for line in answer.text().lines().filter(|line| !line.is_empty()) {
@@ -41,10 +41,14 @@ impl Scrape {
 
     fn take(&mut self, line: &str) {
         if let Some(rest) = line.strip_prefix("# TYPE ") {
-            let (name, kind) = rest.split_once(' ').expect("name and kind");
+            let (name, kind) = rest
+                .split_once(' ')
+                .expect("a TYPE line has a name and a type");
             self.kinds.insert(name.to_owned(), kind.to_owned());
         } else if let Some(rest) = line.strip_prefix("# HELP ") {
-            let (name, _) = rest.split_once(' ').expect("name and text");
+            let (name, _) = rest
+                .split_once(' ')
+                .expect("a HELP line has a name and a text");
             self.helped.insert(name.to_owned());
         } else {
             let sample = sample(line).unwrap_or_else(|| panic!("not a sample: {line}"));
@@ -52,7 +56,7 @@ impl Scrape {
         }
     }
 
-    /// The samples of a name that have all these labels.
+    /// Returns the samples named `name` that have all of `labels`.
     pub fn find<'a>(
         &'a self,
         name: &'a str,
@@ -66,13 +70,14 @@ impl Scrape {
         samples.filter(move |sample| sample.name == name && has(sample))
     }
 
-    /// The sum of them.
+    /// Returns the sum of the matching samples.
     pub fn sum(&self, name: &str, labels: &[(&str, &str)]) -> f64 {
         self.find(name, labels).map(|sample| sample.value).sum()
     }
 }
 
-/// Label values here have no escapes, commas or braces but `{key}`; what has them is no sample.
+/// Parses a sample. Label values must not contain escapes, commas or braces other than `{key}`; lines that do are not
+/// supported.
 fn sample(line: &str) -> Option<Sample> {
     let (series, value) = line.rsplit_once(' ')?;
     let (name, labels) = match series.split_once('{') {
@@ -97,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn samples_are_read() {
+    fn samples_are_parsed() {
         let found = sample("a_total{route=\"/v1/kv/{key}\",code=\"200\"} 3").unwrap();
         assert_eq!((found.name.as_str(), found.value), ("a_total", 3.0));
         assert_eq!(found.labels["route"], "/v1/kv/{key}");

@@ -1,14 +1,14 @@
-//! The package database of the machine, as records: real input of some size that every Debian has.
+//! The host's package database as records: a realistic data set that every Debian system has.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::{Map, Value};
 
-/// The file in which dpkg keeps it.
+/// The path of dpkg's database.
 pub const STATUS: &str = "/var/lib/dpkg/status";
 
-/// Fields that are lists, separated by commas.
+/// The fields that hold comma-separated lists.
 const LISTS: [&str; 6] = [
     "Depends",
     "Pre-Depends",
@@ -18,7 +18,7 @@ const LISTS: [&str; 6] = [
     "Replaces",
 ];
 
-/// One object a package at `/packages/<section>/<name>`; none if this is no Debian.
+/// Returns one object per package, keyed by `/packages/<section>/<name>`, or `None` if the host is not a Debian system.
 pub fn read() -> Option<BTreeMap<String, Value>> {
     let text = std::fs::read_to_string(Path::new(STATUS)).ok()?;
     Some(text.split("\n\n").filter_map(record).collect())
@@ -28,7 +28,7 @@ fn record(paragraph: &str) -> Option<(String, Value)> {
     let mut fields: Vec<(&str, String)> = Vec::new();
     for line in paragraph.lines() {
         match (line.starts_with([' ', '\t']), line.split_once(':')) {
-            // A continuation belongs to the field above.
+            // A continuation line belongs to the preceding field.
             (true, _) => {
                 let (_, value) = fields.last_mut()?;
                 value.push('\n');
@@ -69,7 +69,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_paragraph_is_a_record() {
+    fn a_paragraph_is_parsed_into_a_record() {
         let text = "Package: x\nSection: libs\nInstalled-Size: 12\nDepends: a (>= 1), b\n\
                     Description: short\n long: one\n .\n two";
         let expected = json!({

@@ -1,4 +1,4 @@
-//! One process, from start to end.
+//! Starts, observes and stops child processes.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::wait::wait_for;
 
-/// The binary under test: what is shipped, or the one with bugs compiled in if the environment names one
+/// Returns the binary under test: the release binary, or the planted binary if the environment selects a planted bug
 /// (`tests/planted`).
 pub fn caucus() -> PathBuf {
     match std::env::var_os(caucus_planted::VARIABLE) {
@@ -20,12 +20,12 @@ pub fn caucus() -> PathBuf {
     }
 }
 
-/// The binary with bugs and places to fail at.
+/// Returns the binary with planted bugs and fail points.
 pub fn planted() -> PathBuf {
     built("caucus-planted", "run deploy/local/planted")
 }
 
-/// The binary that is shipped.
+/// Returns the release binary.
 pub fn shipped() -> PathBuf {
     built(
         "caucus",
@@ -33,7 +33,7 @@ pub fn shipped() -> PathBuf {
     )
 }
 
-/// Another program of this repository.
+/// Returns another binary of this workspace.
 pub fn program(name: &str) -> PathBuf {
     built(
         name,
@@ -41,9 +41,9 @@ pub fn program(name: &str) -> PathBuf {
     )
 }
 
-/// In the directory that this test runs from.
+/// Returns the path of a binary in the profile directory from which this test runs.
 fn built(name: &str, remedy: &str) -> PathBuf {
-    let test = std::env::current_exe().expect("a test knows where it is");
+    let test = std::env::current_exe().expect("failed to locate the test executable");
     let profile = test
         .parent()
         .and_then(Path::parent)
@@ -51,15 +51,15 @@ fn built(name: &str, remedy: &str) -> PathBuf {
     let binary = profile.join(name);
     assert!(
         binary.exists(),
-        "{} isn't built: {remedy}",
+        "{} has not been built: {remedy}",
         binary.display()
     );
     binary
 }
 
-/// Words of a command line: one by one, or as somebody types them, with a space between any two.
+/// Command-line arguments, given as a list or as one whitespace-separated string.
 pub trait Words {
-    /// The words.
+    /// Returns the individual arguments.
     fn words(&self) -> Vec<&str>;
 }
 
@@ -93,17 +93,18 @@ impl Words for Vec<&str> {
     }
 }
 
-/// `caucus` with arguments, and nothing of the caller's configuration but a planted bug.
+/// Returns a `caucus` command with these arguments. Removes all `CAUCUS_` environment variables except the one that
+/// selects a planted bug.
 pub fn command(args: &(impl Words + ?Sized)) -> Command {
     command_behind(&[], &args.words())
 }
 
-/// The same, started by another program, whose command line stands before.
+/// Like `command`, but runs `caucus` through the wrapper command `before`.
 pub fn command_behind(before: &[String], args: &[&str]) -> Command {
     command_of(&caucus(), before, args)
 }
 
-/// The same of another build.
+/// Like `command_behind`, but runs the given binary.
 pub fn command_of(binary: &Path, before: &[String], args: &[&str]) -> Command {
     let mut command = match before.split_first() {
         Some((program, more)) => {
@@ -123,7 +124,7 @@ pub fn command_of(binary: &Path, before: &[String], args: &[&str]) -> Command {
     command
 }
 
-/// A process in the background; killed when the handle goes.
+/// A background process that is killed on drop.
 #[derive(Debug)]
 pub struct Process {
     child: Child,
@@ -132,20 +133,20 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts `caucus dev`, `server` or `join`, which then ends with the thread that calls this, even if
-    /// nobody is left to end it.
+    /// Starts `caucus dev`, `server` or `join`. The process exits when the calling thread does, even if the handle is
+    /// never dropped.
     pub fn start_nodes(mut command: Command, dir: &Path, name: &str) -> Process {
         command.args(["--parent", &std::process::id().to_string()]);
         Process::start(command, dir, name)
     }
 
-    /// Starts it; its output goes to the files `NAME.out` and `NAME.err` in `dir`.
+    /// Starts the process and redirects its output to `NAME.out` and `NAME.err` in `dir`.
     pub fn start(mut command: Command, dir: &Path, name: &str) -> Process {
         let stdout = dir.join(format!("{name}.out"));
         let stderr = dir.join(format!("{name}.err"));
-        let file = |path: &Path| File::create(path).expect("the test's directory can be written");
+        let file = |path: &Path| File::create(path).expect("the test directory is writable");
         let child = command.stdout(file(&stdout)).stderr(file(&stderr)).spawn();
-        let child = child.expect("the binary starts");
+        let child = child.expect("failed to start the binary");
         Process {
             child,
             stdout,
@@ -153,17 +154,17 @@ impl Process {
         }
     }
 
-    /// The text that it has written to standard output so far.
+    /// Returns the standard output so far.
     pub fn stdout(&self) -> String {
         read(&self.stdout)
     }
 
-    /// The text that it has written to standard error so far.
+    /// Returns the standard error so far.
     pub fn stderr(&self) -> String {
         read(&self.stderr)
     }
 
-    /// Its number.
+    /// Returns the PID.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
@@ -173,20 +174,22 @@ impl Process {
         send(self.child.id(), signal);
     }
 
-    /// Its end, if it has ended.
+    /// Returns the exit status if the process has exited.
     pub fn ended(&mut self) -> Option<ExitStatus> {
-        self.child.try_wait().expect("it is our child")
+        self.child
+            .try_wait()
+            .expect("failed to poll the child process")
     }
 
-    /// Waits for its end; returns the exit code, none if a signal ended it.
+    /// Waits for the process to exit. Returns the exit code, or `None` if a signal terminated the process.
     pub fn wait(&mut self, limit: Duration) -> Option<i32> {
-        wait_for("the end of a process", limit, || self.ended()).code()
+        wait_for("the process to exit", limit, || self.ended()).code()
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended; then there is nothing to kill.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -195,25 +198,25 @@ impl Drop for Process {
 fn read(path: &Path) -> String {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|mut file| file.read_to_end(&mut bytes));
-    read.expect("the output's file is there");
+    read.expect("failed to read the output file");
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// Sends a signal to a process that may be gone.
+/// Sends a signal to a process that may have exited already.
 pub fn send(pid: u32, signal: Signal) {
     if let Some(pid) = number(pid) {
         let _ = kill_process(pid, signal);
     }
 }
 
-/// Whether a process with this number exists and isn't a zombie.
+/// Whether a process with this PID exists and is not a zombie.
 pub fn is_alive(pid: u32) -> bool {
     let exists = number(pid).is_some_and(|pid| test_kill_process(pid).is_ok());
     let status = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let state = status
         .rsplit_once(") ")
         .map(|(_, rest)| rest.starts_with('Z'));
-    // Its first thread may be gone while others still hold its files.
+    // The main thread may have exited while other threads still hold the process's files.
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
     exists && (state == Some(false) || threads > 1)
 }
@@ -222,10 +225,10 @@ fn number(pid: u32) -> Option<Pid> {
     Pid::from_raw(i32::try_from(pid).ok()?)
 }
 
-/// A finished run of `caucus`.
+/// The result of a completed `caucus` command.
 #[derive(Debug)]
 pub struct Finished {
-    /// The exit code; none if a signal ended it.
+    /// The exit code, or `None` if a signal terminated the process.
     pub code: Option<i32>,
     /// Standard output.
     pub stdout: String,
@@ -244,31 +247,31 @@ impl From<Output> for Finished {
 }
 
 impl Finished {
-    /// Standard output; panics unless all went well.
+    /// Asserts that the command succeeded and returns its standard output.
     #[track_caller]
     pub fn succeeds(self) -> String {
         assert_eq!(self.code, Some(0), "{self:?}");
         self.stdout
     }
 
-    /// Standard output as JSON; panics unless all went well.
+    /// Asserts that the command succeeded and parses its standard output as JSON.
     #[track_caller]
     pub fn json(self) -> Value {
         let text = self.succeeds();
         serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"))
     }
 
-    /// Panics unless it ended with this code, and all these words are on standard error.
+    /// Asserts that the command exited with `code` and that its standard error contains all of `words`.
     #[track_caller]
     pub fn says(&self, code: i32, words: &[&str]) {
         assert_eq!(self.code, Some(code), "{self:?}");
         for word in words {
             let found = self.stderr.contains(word);
-            assert!(found, "no `{word}` in {}", self.stderr);
+            assert!(found, "`{word}` not found in {}", self.stderr);
         }
     }
 
-    /// [`says`](Self::says), in one line, and without data.
+    /// Like [`says`](Self::says), but also asserts that standard error is a single line and standard output is empty.
     #[track_caller]
     pub fn fails(&self, code: i32, words: &[&str]) {
         self.says(code, words);
@@ -277,30 +280,30 @@ impl Finished {
     }
 }
 
-/// Runs `caucus` to its end.
+/// Runs `caucus` to completion.
 pub fn run(args: &(impl Words + ?Sized)) -> Finished {
     finish(&mut command(args))
 }
 
-/// The same at some nodes, which are separated by commas.
+/// Runs `caucus` to completion against comma-separated endpoints.
 pub fn run_at(endpoints: &str, args: &(impl Words + ?Sized)) -> Finished {
     run(&[&args.words()[..], &["--endpoints", endpoints]].concat())
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 pub fn finish(command: &mut Command) -> Finished {
-    command.output().expect("the binary starts").into()
+    command.output().expect("failed to start the binary").into()
 }
 
-/// [`finish`], with something to read.
+/// Like [`finish`], but writes `input` to standard input.
 pub fn feed(command: &mut Command, input: &[u8]) -> Finished {
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
     let child = command.stderr(Stdio::piped()).spawn();
-    let mut child = child.expect("the binary starts");
-    let mut stdin = child.stdin.take().expect("it is piped");
-    // Some commands read nothing.
+    let mut child = child.expect("failed to start the binary");
+    let mut stdin = child.stdin.take().expect("stdin is piped");
+    // Some commands do not read their input.
     let _ = stdin.write_all(input);
     drop(stdin);
     let output = child.wait_with_output();
-    output.expect("it is our child").into()
+    output.expect("failed to wait for the child process").into()
 }

@@ -1,4 +1,4 @@
-//! Whether the replicas of each group are the same.
+//! Checks that the replicas of each group are identical.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,18 +13,21 @@ use caucus_ring::NodeId;
 use crate::http::Client;
 use crate::wait::Stopwatch;
 
-/// The time in which all have to be at the same place.
+/// The time within which all replicas must reach the same log position.
 const CONVERGE: Duration = Duration::from_secs(60);
-/// Looks at that.
+/// The interval between convergence checks.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// The time that a replica may take to say its hash.
+/// The timeout for a replica's hash response.
 const HASH_WAIT: Duration = Duration::from_secs(5);
 
-/// Panics unless all replicas have the same state at the same place in their group's log, and all get to the same place.
-/// `cluster_name`: as in their configuration. `addresses`: the peer addresses of the nodes, which all serve. The number of groups.
+/// Asserts that all replicas of each group converge on the same log position and have the same state at equal
+/// positions. Returns the number of groups.
+///
+/// `cluster_name` must match the nodes' configuration. `addresses` are the peer addresses of the nodes, which must all
+/// be ready.
 pub fn agree(cluster_name: &str, client: &mut Client, addresses: &[(u32, String)]) -> usize {
     let asked = client.request("GET", "/v1/cluster", &[], b"");
-    let cluster = asked.expect("it serves").json();
+    let cluster = asked.expect("the node responds").json();
     let groups = cluster["groups"].as_array().expect("groups").iter();
     let groups: Vec<u32> = groups
         .filter_map(|group| u32::try_from(group["group"].as_u64()?).ok())
@@ -69,7 +72,10 @@ async fn agree_in(links: &NodeLinks, addresses: &[(u32, String)], group: u32) {
         if all && places.iter().all(|place| *place == places[0]) {
             return;
         }
-        assert!(begun.elapsed() < CONVERGE, "group {group} is at {places:?}");
+        assert!(
+            begun.elapsed() < CONVERGE,
+            "the replicas of group {group} did not converge: {places:?}"
+        );
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }

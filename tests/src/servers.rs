@@ -1,5 +1,5 @@
-//! Nodes that are started one by one, as on machines of their own, and to which anything can happen: their network
-//! is [`Wires`], their disks are small, and each has a clock of its own.
+//! Individually started nodes with fault injection, as if on separate machines. Their network is [`Wires`], their disks
+//! are small, and each node has its own clock.
 
 use std::io::Write;
 use std::net::SocketAddr;
@@ -21,34 +21,34 @@ use crate::wires::{Wires, peer_ip};
 
 const STOP_LIMIT: Duration = Duration::from_secs(30);
 const DISK: &str = "160m";
-/// The place where Debian has it.
+/// The path of libfaketime on Debian.
 const LIBFAKETIME: &str = "/usr/lib/*/faketime/libfaketime.so.1";
 const BLOCK_BYTES: usize = 64 << 10;
 
-/// The way a node's clock goes.
+/// The behaviour of a node's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Clock {
-    /// As everybody's.
+    /// The clock is accurate.
     Right,
-    /// The clock on the wall is so far off; the one that counts from the start isn't.
+    /// The wall clock has this offset. The monotonic clock is unaffected.
     Off(&'static str),
-    /// All clocks go at another rate.
+    /// All clocks run at this rate.
     Rate(&'static str),
 }
 
-/// A cluster of nodes that are each a process of their own.
+/// A cluster whose nodes are individually started processes.
 #[derive(Debug)]
 pub struct Servers {
-    /// The members: others have left, or are to come.
+    /// The ids of the current members. Other nodes have left or have not joined yet.
     members: RangeInclusive<u32>,
-    /// Those that were there at first.
+    /// The number of initial members.
     founders: u32,
     running: Vec<Option<Process>>,
-    /// The number of times that each was started.
+    /// The number of times that each node has been started.
     starts: Vec<u32>,
     base: u16,
     wires: Wires,
-    /// None if this machine lets nobody have any.
+    /// The dedicated disks, or `None` if the host does not permit mounting them.
     disks: Option<Disks>,
     // Dropped after the processes.
     dir: TempDir,
@@ -56,15 +56,15 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// Starts so many nodes, with further fields of the configuration; waits until they serve.
+    /// Starts `count` nodes with additional configuration and waits until they are ready.
     pub fn start(count: u32, settings: &str) -> Servers {
         Servers::start_with_room(count, 0, settings)
     }
 
-    /// The same with `room` for nodes that join later.
+    /// Like `start`, but reserves resources for `room` nodes that join later.
     pub fn start_with_room(count: u32, room: u32, settings: &str) -> Servers {
         let turn = Turn::take();
-        let dir = tempfile::tempdir().expect("a temporary directory");
+        let dir = tempfile::tempdir().expect("failed to create a temporary directory");
         let all = 1..=count + room;
         let base = ports::free_base(count + room);
         let peers: Vec<SocketAddr> = all.clone().map(|node| inside(base, node)).collect();
@@ -83,7 +83,8 @@ impl Servers {
         servers.disks = Disks::mount(&mounts, DISK).ok();
         for node in all {
             let config = servers.config(node, settings);
-            std::fs::write(servers.config_file(node), config).expect("it can be written");
+            std::fs::write(servers.config_file(node), config)
+                .expect("failed to write the configuration file");
         }
         servers
             .nodes()
@@ -103,7 +104,7 @@ impl Servers {
                     format!("initial_placement = [{}]", members.join(", ")),
                 )
             }
-            // As `caucus join` has it.
+            // This matches the configuration of `caucus join`.
             false => {
                 let seeds: Vec<String> = founders.map(|(_, door)| format!("\"{door}\"")).collect();
                 (0, format!("seeds = [{}]", seeds.join(", ")))
@@ -116,18 +117,18 @@ impl Servers {
              [cluster]\nname = \"proof\"\n{others}\n",
             self.mount(node).join("data"),
             self.address(node),
-            self.base + 10 * u16::try_from(node - 1).expect("few nodes") + 2,
+            self.base + 10 * u16::try_from(node - 1).expect("the node index fits in a u16") + 2,
             inside(self.base, node),
             self.wires.door(node),
         )
     }
 
-    /// The numbers of the nodes that are members.
+    /// Returns the ids of the current members.
     pub fn nodes(&self) -> RangeInclusive<u32> {
         self.members.clone()
     }
 
-    /// Starts a node that joins by way of the first ones, and waits until it serves; its number.
+    /// Starts a node that joins through the initial members, waits until it is ready, and returns its id.
     pub fn join(&mut self) -> u32 {
         let node = self.members.end() + 1;
         self.revive(node, Clock::Right);
@@ -135,14 +136,14 @@ impl Servers {
         node
     }
 
-    /// Ends the member with the lowest number, which the cluster has removed.
+    /// Kills the member with the lowest id, which the cluster must have removed already.
     pub fn dismiss_first(&mut self) {
         let node = *self.members.start();
         self.kill(node);
         self.members = node + 1..=*self.members.end();
     }
 
-    /// `http://` addresses of all members, as commands take them.
+    /// Returns the `http://` URLs of all members in the format of `--endpoints`.
     pub fn endpoints(&self) -> String {
         let urls = self
             .nodes()
@@ -150,33 +151,33 @@ impl Servers {
         urls.collect::<Vec<_>>().join(",")
     }
 
-    /// The address of a node for clients.
+    /// Returns the client address of a node.
     pub fn address(&self, node: u32) -> String {
-        let index = u16::try_from(node - 1).expect("few nodes");
+        let index = u16::try_from(node - 1).expect("the node index fits in a u16");
         format!("127.0.0.1:{}", self.base + 10 * index)
     }
 
-    /// The address at which a node itself listens for others, behind the wires.
+    /// Returns the address on which a node listens for peers, bypassing the proxy.
     pub fn peer_address(&self, node: u32) -> SocketAddr {
         inside(self.base, node)
     }
 
-    /// A client of one node, which goes to no other.
+    /// Returns a client that connects only to `node`.
     pub fn client(&self, node: u32) -> Client {
         Client::new(&self.address(node))
     }
 
-    /// The network between them.
+    /// Returns the network between the nodes.
     pub fn wires(&self) -> &Wires {
         &self.wires
     }
 
-    /// The directory of this test.
+    /// Returns the test's temporary directory.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// Whether each node has a disk of its own, which can be filled.
+    /// Whether each node has a dedicated disk that can be filled.
     pub fn have_disks(&self) -> bool {
         self.disks.is_some()
     }
@@ -189,7 +190,7 @@ impl Servers {
         self.dir.path().join(format!("node-{node}"))
     }
 
-    /// A node's disk, as the test sees it; its data are in `data`.
+    /// Returns the path through which the test can access a node's disk. The data directory is `data`.
     pub fn disk(&self, node: u32) -> PathBuf {
         let mount = self.mount(node);
         self.disks
@@ -199,30 +200,30 @@ impl Servers {
 
     fn process(&self, node: u32) -> &Process {
         let process = self.running[node as usize - 1].as_ref();
-        process.unwrap_or_else(|| panic!("node {node} is running"))
+        process.unwrap_or_else(|| panic!("node {node} is not running"))
     }
 
-    /// The process of a node that is up.
+    /// Returns the PID of a running node.
     pub fn pid(&self, node: u32) -> u32 {
         self.process(node).pid()
     }
 
-    /// The log of a node, since it was started last.
+    /// Returns the path of a node's log since its last start.
     pub fn log(&self, node: u32) -> PathBuf {
         let starts = self.starts[node as usize - 1];
         self.dir.path().join(format!("node-{node}-{starts}.err"))
     }
 
-    /// The words of a node since it was started last.
+    /// Returns a node's log output since its last start.
     pub fn said(&self, node: u32) -> String {
         std::fs::read_to_string(self.log(node)).unwrap_or_default()
     }
 
-    /// Starts a node, and doesn't wait.
+    /// Starts a node without waiting.
     pub fn spawn(&mut self, node: u32, clock: Clock) {
         let before = self.disks.as_ref().map(Disks::enter).unwrap_or_default();
         let config = self.config_file(node);
-        let config = config.to_str().expect("a plain path").to_owned();
+        let config = config.to_str().expect("the path is valid UTF-8").to_owned();
         let mut command = command_behind(&before, &["server", "--config", &config]);
         command.envs(environment(clock));
         let starts = &mut self.starts[node as usize - 1];
@@ -232,7 +233,7 @@ impl Servers {
         self.running[node as usize - 1] = Some(process);
     }
 
-    /// Waits until a node says that it serves; panics with what it says instead.
+    /// Waits until a node reports that it is ready. On timeout, panics with the node's last response.
     pub fn await_ready(&mut self, node: u32) {
         let mut client = self.client(node);
         client.set_patience(Duration::from_secs(5));
@@ -246,84 +247,85 @@ impl Servers {
                     Err(error) => said = error.to_string(),
                 }
                 if let Some(status) = self.ended(node) {
-                    panic!("node {node} ended, {status}: {}", self.said(node));
+                    panic!("node {node} exited, {status}: {}", self.said(node));
                 }
                 crate::wait::pause();
             }
         }
-        panic!("node {node} does not serve: {said}\n{}", self.said(node));
+        panic!("node {node} is not ready: {said}\n{}", self.said(node));
     }
 
-    /// Starts a node that is down, and waits until it serves.
+    /// Starts a stopped node and waits until it is ready.
     pub fn revive(&mut self, node: u32, clock: Clock) {
         self.spawn(node, clock);
         self.await_ready(node);
     }
 
-    /// The end of a node's process, if it has ended by itself.
+    /// Returns the exit status of a node that has exited on its own.
     pub fn ended(&mut self, node: u32) -> Option<std::process::ExitStatus> {
         self.running[node as usize - 1].as_mut()?.ended()
     }
 
-    /// Waits for the end of a node's process; its exit code, none if a signal ended it.
+    /// Waits for a node to exit. Returns the exit code, or `None` if a signal terminated the node.
     pub fn await_end(&mut self, node: u32) -> Option<i32> {
-        let mut process = self.running[node as usize - 1].take().expect("it is up");
+        let mut process = self.running[node as usize - 1]
+            .take()
+            .expect("the node is running");
         process.wait(STOP_LIMIT)
     }
 
-    /// Ends a node with SIGKILL.
+    /// Kills a node with SIGKILL.
     pub fn kill(&mut self, node: u32) {
         let pid = self.pid(node);
         self.process(node).signal(Signal::KILL);
         self.await_end(node);
-        wait_until("a killed node to be gone", STOP_LIMIT, || !is_alive(pid));
+        wait_until("the killed node to exit", STOP_LIMIT, || !is_alive(pid));
     }
 
-    /// Ends all nodes with SIGKILL, as nearly at once as can be.
+    /// Kills all nodes with SIGKILL, as close to simultaneously as possible.
     pub fn kill_all(&mut self) {
         self.nodes()
             .for_each(|node| self.signal(node, Signal::KILL));
         self.nodes().for_each(|node| _ = self.await_end(node));
     }
 
-    /// Ends a node in good order.
+    /// Shuts down a node gracefully.
     pub fn stop(&mut self, node: u32) {
         self.signal(node, Signal::TERM);
         assert_eq!(self.await_end(node), Some(0), "{}", self.said(node));
     }
 
-    /// Sends a node a signal.
+    /// Sends a signal to a node.
     pub fn signal(&self, node: u32, signal: Signal) {
         self.process(node).signal(signal);
     }
 
-    /// Puts aside what a node that is down has stored, all of it.
+    /// Moves the entire data directory of a stopped node aside.
     pub fn lose_data(&self, node: u32) {
         let (data, aside) = (self.disk(node).join("data"), self.disk(node).join("aside"));
-        std::fs::rename(data, aside).expect("nobody uses it");
+        std::fs::rename(data, aside).expect("failed to move the data directory aside");
     }
 
-    /// Gives back what [`Servers::lose_data`] put aside, in place of what is there.
+    /// Replaces a node's data directory with the one that [`Servers::lose_data`] moved aside.
     pub fn find_data(&self, node: u32) {
         let (data, aside) = (self.disk(node).join("data"), self.disk(node).join("aside"));
-        std::fs::remove_dir_all(&data).expect("nobody uses it");
-        std::fs::rename(aside, data).expect("it is there");
+        std::fs::remove_dir_all(&data).expect("failed to remove the data directory");
+        std::fs::rename(aside, data).expect("failed to restore the data directory");
     }
 
-    /// Fills a node's disk to the last block; what does it is called ballast.
+    /// Fills a node's disk completely with a ballast file.
     pub fn fill(&self, node: u32) {
         let file = std::fs::File::create(self.disk(node).join("ballast"));
-        let mut file = file.expect("it was mounted for this");
+        let mut file = file.expect("failed to create the ballast file");
         while file.write_all(&[1; BLOCK_BYTES]).is_ok() {}
     }
 
-    /// Takes the ballast away again.
+    /// Removes the ballast file.
     pub fn relieve(&self, node: u32) {
-        std::fs::remove_file(self.disk(node).join("ballast")).expect("it was filled");
+        std::fs::remove_file(self.disk(node).join("ballast")).expect("the ballast file exists");
     }
 
-    /// The leading node of each group, as far as `asked` knows; the placement group isn't among
-    /// them.
+    /// Returns the leader of each group, excluding the placement group, as reported by node `asked`.
     pub fn leaders(&self, asked: u32) -> Vec<u32> {
         let found = self.client(asked).request("GET", "/v1/cluster", &[], b"");
         let cluster = found.map_or(Value::Null, |answer| answer.json());
@@ -334,17 +336,19 @@ impl Servers {
             .collect()
     }
 
-    /// The node that leads most groups.
+    /// Returns the node that leads the most groups.
     pub fn busiest(&self) -> u32 {
         let leaders = wait_for("leaders", START_LIMIT, || {
             let found = self.nodes().map(|node| self.leaders(node));
             found.into_iter().find(|leaders| !leaders.is_empty())
         });
         let count = |node: &u32| leaders.iter().filter(|leader| *leader == node).count();
-        self.nodes().max_by_key(count).expect("there are nodes")
+        self.nodes()
+            .max_by_key(count)
+            .expect("the cluster has nodes")
     }
 
-    /// The node that leads the placement group.
+    /// Returns the leader of the placement group.
     pub fn oracle(&self) -> u32 {
         wait_for("a leader of the placement group", START_LIMIT, || {
             let leader = self.nodes().find_map(|node| {
@@ -355,8 +359,8 @@ impl Servers {
         })
     }
 
-    /// The distance of a node's clock on the wall from everybody's, by what it says of a message that it
-    /// publishes.
+    /// Returns the absolute offset of a node's wall clock, measured from the timestamp of a message published through
+    /// that node.
     pub fn clock_off_ms(&self, node: u32) -> u64 {
         let mut client = self.client(node);
         let (between, offset) = wait_for("a message", START_LIMIT, || {
@@ -366,7 +370,7 @@ impl Servers {
             let sent = sent.ok().filter(|answer| answer.status < 300)?;
             Some((before..=wall_ms(), sent.json()["first"].as_u64()?))
         });
-        let said = wait_for("the message's time", START_LIMIT, || {
+        let said = wait_for("the message's timestamp", START_LIMIT, || {
             let target = format!("/v1/topics/clock/messages?limit=1&from={offset}");
             let read = client.request("GET", &target, &[], b"").ok()?;
             read.json()["messages"][0]["time_ms"].as_u64()
@@ -375,7 +379,7 @@ impl Servers {
         begin.saturating_sub(said).max(said.saturating_sub(end))
     }
 
-    /// Replicas that have stopped by themselves, as a node says.
+    /// Returns the number of replicas that have stopped on their own, as reported by the node's metrics.
     pub fn stopped_replicas(&self, node: u32) -> Option<u64> {
         let mut client = self.client(node);
         client.set_patience(Duration::from_secs(5));
@@ -386,7 +390,7 @@ impl Servers {
         line?.parse().ok()
     }
 
-    /// The word of a node about itself over etcd's API.
+    /// Returns a node's response to etcd's `Status` call.
     pub fn status(&self, node: u32) -> Option<Value> {
         let mut client = self.client(node);
         client.set_patience(Duration::from_secs(5));
@@ -413,7 +417,7 @@ impl Drop for Servers {
 }
 
 fn inside(base: u16, node: u32) -> SocketAddr {
-    let index = u16::try_from(node - 1).expect("few nodes");
+    let index = u16::try_from(node - 1).expect("the node index fits in a u16");
     SocketAddr::new(peer_ip(node), base + 10 * index + 1)
 }
 
@@ -422,9 +426,11 @@ fn wall_ms() -> u64 {
     since.expect("after 1970").as_millis() as u64
 }
 
-/// The library that tells a process another time, if it is installed.
+/// Returns the path of libfaketime, if it is installed.
 pub fn libfaketime() -> Option<PathBuf> {
-    let (before, after) = LIBFAKETIME.split_once('*').expect("it has a star");
+    let (before, after) = LIBFAKETIME
+        .split_once('*')
+        .expect("the pattern contains a wildcard");
     let dirs = std::fs::read_dir(before).ok()?.flatten();
     let files = dirs.map(|dir| dir.path().join(after.trim_start_matches('/')));
     files.into_iter().find(|file| file.exists())
@@ -432,8 +438,11 @@ pub fn libfaketime() -> Option<PathBuf> {
 
 fn environment(clock: Clock) -> Vec<(&'static str, String)> {
     let library = || {
-        let library = libfaketime().expect("it was looked for before");
-        library.to_str().expect("a plain path").to_owned()
+        let library = libfaketime().expect("libfaketime is installed");
+        library
+            .to_str()
+            .expect("the path is valid UTF-8")
+            .to_owned()
     };
     match clock {
         Clock::Right => Vec::new(),

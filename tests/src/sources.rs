@@ -1,4 +1,4 @@
-//! The repository's own files, as `tidy` reads them.
+//! The repository's source files, for the `tidy` checks.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 /// A file of the repository.
 #[derive(Debug)]
 pub struct Source {
-    /// Relative to the top, with `/`.
+    /// The path relative to the repository root, separated by `/`.
     pub path: String,
-    /// Its text.
+    /// The file contents.
     pub text: String,
 }
 
-/// The top of the repository.
+/// Returns the repository root.
 pub fn root() -> PathBuf {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
     tests
@@ -21,20 +21,20 @@ pub fn root() -> PathBuf {
         .to_owned()
 }
 
-/// All text files that are part of the repository: neither hidden in `.git` nor made by a build.
+/// Returns all text files of the repository, excluding `.git` and build output.
 pub fn all() -> Vec<Source> {
     let mut found = Vec::new();
     collect(&root(), "", &mut found);
     found.sort_by(|left, right| left.path.cmp(&right.path));
     assert!(
         found.len() > 50,
-        "only {} files: not the repository",
+        "found only {} files; this is not the repository root",
         found.len()
     );
     found
 }
 
-/// All Rust files.
+/// Returns all Rust files.
 pub fn rust() -> Vec<Source> {
     all()
         .into_iter()
@@ -51,14 +51,17 @@ fn collect(dir: &Path, prefix: &str, found: &mut Vec<Source>) {
         "caucus-dev-data",
         "Cargo.lock",
     ];
-    let entries = fs::read_dir(dir).expect("the repository can be read");
-    for entry in entries.map(|entry| entry.expect("the repository can be read")) {
-        let name = entry.file_name().into_string().expect("names are text");
+    let entries = fs::read_dir(dir).expect("failed to read a directory");
+    for entry in entries.map(|entry| entry.expect("failed to read a directory entry")) {
+        let name = entry
+            .file_name()
+            .into_string()
+            .expect("file names are valid UTF-8");
         if SKIPPED.contains(&name.as_str()) {
             continue;
         }
         let path = format!("{prefix}{name}");
-        let kind = entry.file_type().expect("the repository can be read");
+        let kind = entry.file_type().expect("failed to read the file type");
         if kind.is_dir() {
             collect(&entry.path(), &format!("{path}/"), found);
         } else if let Ok(text) = fs::read_to_string(entry.path()) {
@@ -67,21 +70,21 @@ fn collect(dir: &Path, prefix: &str, found: &mut Vec<Source>) {
     }
 }
 
-/// A function of a Rust file.
+/// A function in a Rust file.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Function {
-    /// Its name.
+    /// The function name.
     pub name: String,
-    /// The line it begins in, from 1.
+    /// The 1-based number of the first line.
     pub line: usize,
-    /// Lines from `fn` to the closing brace.
+    /// The number of lines from `fn` to the closing brace.
     pub lines: usize,
-    /// Whether most of it is one flat `match`.
+    /// Whether most of the body is a single flat `match`.
     pub is_flat_match: bool,
 }
 
-/// Finds functions by their indentation: rustfmt puts the closing brace under the line that begins the
-/// item, so text between the two needs no parser.
+/// Finds functions by indentation. No parser is needed, because rustfmt aligns the closing brace with the first line of
+/// the item.
 pub fn functions(text: &str) -> Vec<Function> {
     let lines: Vec<&str> = text.lines().collect();
     let mut found = Vec::new();
@@ -108,7 +111,7 @@ pub fn functions(text: &str) -> Vec<Function> {
     found
 }
 
-/// A declaration in a trait, or a body on the same line.
+/// Whether the line ends a trait method declaration or contains a one-line body.
 fn is_bodiless(line: &str, indent: &str) -> bool {
     let own = line.starts_with(indent) && !line[indent.len()..].starts_with([' ', '}']);
     let last = line.trim_start() == line.trim_start_matches(' ');
@@ -133,7 +136,7 @@ fn function_name(line: &str) -> Option<&str> {
     }
 }
 
-/// All but a few lines stand inside one `match` of the outermost block.
+/// Whether at least three quarters of the lines are inside one `match` in the outermost block.
 fn is_flat_match(body: &[&str], indent: &str) -> bool {
     let inner = format!("{indent}    ");
     let begins = |line: &str| line.starts_with(&format!("{inner}match ")) && line.ends_with('{');
@@ -153,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn functions_are_measured() {
+    fn function_lengths_are_measured() {
         let text = "\
 fn a() {}
 

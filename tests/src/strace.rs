@@ -1,4 +1,4 @@
-//! The system's answers to a process, changed: `strace`, attached while it runs.
+//! System call fault injection, by attaching `strace` to a running process.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -10,27 +10,27 @@ use crate::process::send;
 use crate::wait::{wait_for, wait_until};
 
 const LIMIT: Duration = Duration::from_secs(30);
-/// The calls that bring data to a disk.
+/// The system calls that flush data to disk.
 const SYNCS: &str = "fsync,fdatasync";
 
-/// A process whose system calls are watched; it is left alone when this goes.
+/// A tracer attached to a process. It detaches on drop.
 #[derive(Debug)]
 pub struct Strace {
     child: Child,
     log: PathBuf,
 }
 
-/// The fate of each call that syncs.
+/// The fault to inject into fsync calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sync {
-    /// It takes so long more.
+    /// Each call is delayed by this duration.
     Slow(Duration),
-    /// It fails; the next ones of the same thread don't.
+    /// The first call of each thread fails, and later calls succeed.
     FailsOnce,
 }
 
 impl Strace {
-    /// Whether this machine has it, and lets us.
+    /// Whether `strace` is installed and permitted to trace.
     pub fn is_here() -> bool {
         let tried = Command::new("strace")
             .args(["-o", "/dev/null", "true"])
@@ -41,7 +41,8 @@ impl Strace {
         tried.is_ok_and(|status| status.success())
     }
 
-    /// Changes what becomes of a process's syncs, from when this returns. What was done is logged in `dir`.
+    /// Injects a fault into a process's fsync calls. The fault is active when this function returns. Injections are
+    /// logged in `dir`.
     pub fn syncs(pid: u32, what: Sync, dir: &Path) -> Strace {
         let log = dir.join(format!("strace-{pid}-{what:?}").replace(['(', ')', '.'], "-"));
         let fault = match what {
@@ -55,10 +56,10 @@ impl Strace {
         command.stdin(Stdio::null()).stdout(Stdio::null());
         let child = command.stderr(Stdio::null()).spawn();
         let mut strace = Strace {
-            child: child.expect("it was looked for before"),
+            child: child.expect("strace is installed"),
             log,
         };
-        wait_until("strace to have every thread", LIMIT, || {
+        wait_until("strace to attach to every thread", LIMIT, || {
             if let Ok(Some(status)) = strace.child.try_wait() {
                 panic!("strace: {status}");
             }
@@ -67,7 +68,7 @@ impl Strace {
         strace
     }
 
-    /// The number of calls that were changed so far.
+    /// Returns the number of faults injected so far.
     pub fn hits(&self) -> u64 {
         let log = std::fs::read_to_string(&self.log).unwrap_or_default();
         let changed = |line: &&str| line.contains("(INJECTED)") || line.contains("(DELAYED)");
@@ -77,10 +78,10 @@ impl Strace {
 
 impl Drop for Strace {
     fn drop(&mut self) {
-        // It lets go of what it watches before it ends.
+        // On SIGTERM, strace detaches before it exits.
         send(self.child.id(), Signal::TERM);
         if !std::thread::panicking() {
-            wait_for("the end of strace", LIMIT, || {
+            wait_for("strace to exit", LIMIT, || {
                 self.child.try_wait().ok().flatten()
             });
         }

@@ -1,4 +1,4 @@
-//! Answers that are read as they come: lines, and the messages of watches and subscriptions.
+//! Streaming responses: raw lines, and the messages of watches and subscriptions.
 
 use std::io;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::http::{Answer, Connection};
 use crate::wait::LIMIT;
 
-/// An answer that is read line by line.
+/// A response that is read line by line.
 #[derive(Debug)]
 pub struct Stream {
     connection: Connection,
@@ -16,7 +16,8 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// Asks for it on a connection of its own; an answer other than 200 is returned whole.
+    /// Sends the request on a new connection. A response other than 200 is read completely and returned as the inner
+    /// error.
     pub fn open(
         address: &str,
         (method, target): (&str, &str),
@@ -35,7 +36,7 @@ impl Stream {
         }))
     }
 
-    /// The next line, without its end; none: the answer is over.
+    /// Returns the next line without its terminator, or `None` at the end of the response.
     pub fn line(&mut self) -> io::Result<Option<Vec<u8>>> {
         loop {
             if let Some(end) = self.buffered.iter().position(|byte| *byte == b'\n') {
@@ -50,25 +51,29 @@ impl Stream {
         }
     }
 
-    /// The next line of an answer that goes on; panics otherwise.
+    /// Returns the next line. Panics if the stream fails or ends.
     #[track_caller]
     pub fn expect_line(&mut self) -> String {
-        let line = self.line().expect("a line").expect("the stream goes on");
+        let line = self
+            .line()
+            .expect("a line")
+            .expect("the stream ended unexpectedly");
         String::from_utf8(line).expect("text")
     }
 
-    /// Sets the time that a read waits.
+    /// Sets the read timeout.
     pub fn set_patience(&mut self, patience: Duration) {
         self.connection.set_patience(patience);
     }
 }
 
-/// The messages of a watch or a subscription, JSON a line; signs of life are passed over.
+/// The NDJSON messages of a watch or a subscription, excluding heartbeats.
 #[derive(Debug)]
 pub struct Messages(Stream);
 
 impl Messages {
-    /// Asks for them; an answer other than 200 is returned whole. `last`: the id of the last message that was seen.
+    /// Opens the stream. `last` is the id of the last message received. A response other than 200 is read completely
+    /// and returned as the inner error.
     pub fn try_open(
         address: &str,
         target: &str,
@@ -81,16 +86,16 @@ impl Messages {
         Ok(opened.map(Messages))
     }
 
-    /// Messages from the beginning; panics if they are refused.
+    /// Opens the stream without a resume id. Panics if the request is rejected.
     #[track_caller]
     pub fn open(address: &str, target: &str) -> Messages {
         Messages::open_after(address, target, None)
     }
 
-    /// [`try_open`](Self::try_open) for a test that can't go on without them; panics if they are refused.
+    /// Like [`try_open`](Self::try_open), but panics if the request fails or is rejected.
     #[track_caller]
     pub fn open_after(address: &str, target: &str, last: Option<u64>) -> Messages {
-        match Messages::try_open(address, target, last).expect("an answer") {
+        match Messages::try_open(address, target, last).expect("the node responds") {
             Ok(mut messages) => {
                 messages.set_patience(LIMIT);
                 messages
@@ -99,7 +104,7 @@ impl Messages {
         }
     }
 
-    /// The next message; none: the stream ended.
+    /// Returns the next message, or `None` at the end of the stream.
     pub fn message(&mut self) -> io::Result<Option<Value>> {
         while let Some(line) = self.0.line()? {
             let message: Value = serde_json::from_slice(&line).map_err(io::Error::other)?;
@@ -110,14 +115,14 @@ impl Messages {
         Ok(None)
     }
 
-    /// The next message of a stream that goes on; panics otherwise.
+    /// Returns the next message. Panics if the stream fails or ends.
     #[track_caller]
     pub fn expect_next(&mut self) -> Value {
-        let next = self.message().expect("the stream can be read");
-        next.expect("the stream goes on")
+        let next = self.message().expect("failed to read the stream");
+        next.expect("the stream ended unexpectedly")
     }
 
-    /// Sets the time that a read waits.
+    /// Sets the read timeout.
     pub fn set_patience(&mut self, patience: Duration) {
         self.0.set_patience(patience);
     }

@@ -1,14 +1,14 @@
-//! The network between nodes, as a set of wires that can be cut: a TCP proxy in front of each node's peer port.
+//! Network fault injection between nodes: a TCP proxy in front of each node's peer port.
 //!
 //! ```text
-//!  node 1 (127.0.0.11) ──▶ the door of node 2 ──▶ node 2 (127.0.0.12)
-//!                            wire 1→2: what node 1 says
-//!                            wire 2→1: what node 2 answers on the same connection
+//!  node 1 (127.0.0.11) ──▶ the proxy of node 2 ──▶ node 2 (127.0.0.12)
+//!                            wire 1→2: node 1's requests
+//!                            wire 2→1: node 2's responses on the same connection
 //! ```
 //!
-//! A node binds its outgoing sockets to its own peer address, and that is how a door knows who comes. Each direction
-//! of each pair is a wire of its own, so one can be dumb while the other one works. What can't pass a cut wire is
-//! held, and so comes late if the wire is mended: TCP does the same. Everybody who isn't a node passes freely.
+//! A node binds its outgoing sockets to its own peer address, which lets a proxy identify the sender. Each direction of
+//! each node pair is a separate wire, so partitions can be asymmetric. Data sent on a cut wire is held and delivered
+//! late once the wire is healed, as with TCP. Connections that do not come from a node are unaffected.
 
 use std::collections::HashMap;
 use std::io::{Read, Write};
@@ -21,14 +21,14 @@ use std::time::{Duration, Instant};
 use rustix::net::sockopt::set_socket_linger;
 
 const PIECE_BYTES: usize = 64 << 10;
-/// On their way in one direction of a connection.
+/// The maximum number of chunks in flight in one direction of a connection.
 const PIECES_MAX: usize = 64;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// From a node to another one.
+/// A direction: the ids of the source and the destination node.
 type Way = (u32, u32);
 
-/// The wires between all nodes.
+/// The proxied network between all nodes.
 #[derive(Debug)]
 pub struct Wires {
     shared: Arc<Shared>,
@@ -46,21 +46,21 @@ struct Shared {
 struct State {
     wires: HashMap<Way, Wire>,
     connections: Vec<Connection>,
-    /// Nodes that accept no connections.
+    /// The nodes that refuse inbound connections.
     refusing: Vec<u32>,
-    /// Connections so far, which gives them numbers.
+    /// The number of connections so far, used to assign connection ids.
     connected: u64,
     is_over: bool,
 }
 
-/// One direction of a pair.
+/// The state of one direction of a node pair.
 #[derive(Debug, Default, Clone, Copy)]
 struct Wire {
     is_cut: bool,
     delay: Duration,
-    /// Pieces that went through.
+    /// The number of chunks delivered.
     passed: u64,
-    /// Pieces that had to wait for the wire to be mended, and connections too.
+    /// The number of chunks and connection attempts that had to wait for the wire to be healed.
     held: u64,
 }
 
@@ -71,14 +71,14 @@ struct Connection {
     ends: [TcpStream; 2],
 }
 
-/// The address of a node's peer port: one of its own, so that a door knows it.
+/// Returns the IP address of a node's peer port. Each node has its own, so that a proxy can identify the node.
 pub fn peer_ip(node: u32) -> IpAddr {
-    let last = u8::try_from(10 + node).expect("few nodes");
+    let last = u8::try_from(10 + node).expect("the node id fits in the last octet");
     Ipv4Addr::new(127, 0, 0, last).into()
 }
 
 impl Wires {
-    /// Wires between nodes that listen at these addresses, the first of which is node 1's.
+    /// Starts proxies for the nodes that listen on these addresses, beginning with node 1.
     pub fn new(nodes: &[SocketAddr]) -> Wires {
         let shared = Arc::new(Shared::default());
         let mut wires = Wires {
@@ -88,7 +88,9 @@ impl Wires {
         };
         for (node, inside) in (1..).zip(nodes.iter().copied()) {
             let door = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
-            wires.doors.push(door.local_addr().expect("it is bound"));
+            wires
+                .doors
+                .push(door.local_addr().expect("the listener is bound"));
             let shared = Arc::clone(&wires.shared);
             let doorman = std::thread::spawn(move || shared.admit(node, &door, inside));
             wires.doormen.push(doorman);
@@ -96,7 +98,7 @@ impl Wires {
         wires
     }
 
-    /// The address at which others find a node.
+    /// Returns the proxy address through which peers reach a node.
     pub fn door(&self, node: u32) -> SocketAddr {
         self.doors[node as usize - 1]
     }
@@ -109,22 +111,23 @@ impl Wires {
         self.shared.changed.notify_all();
     }
 
-    /// From now on nothing passes.
+    /// Blocks all further traffic in these directions.
     pub fn cut(&self, ways: &[Way]) {
         self.change(ways, |wire| wire.is_cut = true);
     }
 
-    /// Everything takes so long, from now on.
+    /// Delays all further traffic in these directions.
     pub fn delay(&self, ways: &[Way], by: Duration) {
         self.change(ways, |wire| wire.delay = by);
     }
 
-    /// These pass again, with what was held; delays stay.
+    /// Unblocks these directions and delivers the held data. Delays remain in effect.
     pub fn reopen(&self, ways: &[Way]) {
         self.change(ways, |wire| wire.is_cut = false);
     }
 
-    /// No connection to this node succeeds until the wires are mended, as with a stale address. Its own connections work.
+    /// Refuses all connections to this node until the network is healed, as with a stale address. The node's outgoing
+    /// connections still work.
     pub fn refuse(&self, node: u32) {
         let mut state = self.shared.lock();
         state.refusing.push(node);
@@ -132,7 +135,7 @@ impl Wires {
         inbound.for_each(Connection::reset);
     }
 
-    /// All wires are as new; what was held goes on.
+    /// Removes all network faults and delivers the held data.
     pub fn mend(&self) {
         self.shared.lock().refusing.clear();
         let ways: Vec<Way> = self.shared.lock().wires.keys().copied().collect();
@@ -142,8 +145,7 @@ impl Wires {
         });
     }
 
-    /// Resets the connections that these nodes made to each other; returns how many there were. What was held on
-    /// them is lost.
+    /// Resets the connections that were opened in these directions and returns their number. Data held on them is lost.
     pub fn reset(&self, ways: &[Way]) -> u64 {
         let mut state = self.shared.lock();
         let connections = std::mem::take(&mut state.connections);
@@ -158,12 +160,12 @@ impl Wires {
         broken.len() as u64
     }
 
-    /// Pieces that had to wait on these wires so far.
+    /// Returns the number of chunks held in these directions so far.
     pub fn held(&self, ways: &[Way]) -> u64 {
         self.sum(ways, |wire| wire.held)
     }
 
-    /// Pieces that went through these wires so far.
+    /// Returns the number of chunks delivered in these directions so far.
     pub fn passed(&self, ways: &[Way]) -> u64 {
         self.sum(ways, |wire| wire.passed)
     }
@@ -185,7 +187,7 @@ impl Drop for Wires {
         drop(state);
         self.shared.changed.notify_all();
         for door in &self.doors {
-            // Wakes the doorman, who finds that it is over.
+            // Wake the accept thread so that it sees the shutdown flag.
             let _ = TcpStream::connect_timeout(door, CONNECT_TIMEOUT);
         }
         for doorman in self.doormen.drain(..) {
@@ -197,7 +199,7 @@ impl Drop for Wires {
 impl Connection {
     fn reset(&self) {
         for end in &self.ends {
-            // It may be closed already.
+            // The socket may be closed already.
             let _ = set_socket_linger(end, Some(Duration::ZERO));
             let _ = end.shutdown(Shutdown::Both);
         }
@@ -206,10 +208,10 @@ impl Connection {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic under this lock")
+        self.state.lock().expect("the mutex is not poisoned")
     }
 
-    /// Takes connections to a node.
+    /// Accepts connections to a node.
     fn admit(self: Arc<Shared>, node: u32, door: &TcpListener, inside: SocketAddr) {
         while let Ok((caller, from)) = door.accept() {
             if self.lock().is_over {
@@ -220,12 +222,12 @@ impl Shared {
             }
             let way = (number(from.ip()), node);
             let shared = Arc::clone(&self);
-            // Ends with the connection, and that with the wires.
+            // The thread exits when the connection closes, at the latest when `Wires` is dropped.
             std::thread::spawn(move || shared.connect(way, caller, inside));
         }
     }
 
-    /// Does for a connection what a network does.
+    /// Proxies one connection in both directions.
     fn connect(self: &Arc<Shared>, way: Way, caller: TcpStream, inside: SocketAddr) -> Option<()> {
         self.await_open(way)?;
         let called = TcpStream::connect_timeout(&inside, CONNECT_TIMEOUT).ok()?;
@@ -245,7 +247,7 @@ impl Shared {
         Some(())
     }
 
-    /// Remembers a connection, so that it can be reset. `None`: it is over.
+    /// Registers a connection so that it can be reset. Returns `None` after shutdown.
     fn keep(&self, way: Way, ends: [TcpStream; 2]) -> Option<u64> {
         let mut state = self.lock();
         state.connected += 1;
@@ -254,7 +256,7 @@ impl Shared {
         (!state.is_over).then_some(number)
     }
 
-    /// Carries one direction of a connection.
+    /// Forwards one direction of a connection.
     fn carry(self: &Arc<Shared>, way: Way, mut from: TcpStream, to: TcpStream) {
         let (sender, pieces) = sync_channel(PIECES_MAX);
         let (shared, mut end) = (Arc::clone(self), to.try_clone());
@@ -272,13 +274,13 @@ impl Shared {
         }
         drop(sender);
         let _ = deliver.join();
-        // Both ends: half a connection is no use to anybody here.
+        // Close both ends: no test needs half-open connections.
         for end in [&from, &to] {
             let _ = end.shutdown(Shutdown::Both);
         }
     }
 
-    /// Hands over each piece when it is due and the wire isn't cut.
+    /// Delivers each chunk once its delay has elapsed and the wire is not cut.
     fn deliver(&self, way: Way, pieces: &Receiver<(Instant, Vec<u8>)>, to: &mut TcpStream) {
         for (due, piece) in pieces {
             std::thread::sleep(due.saturating_duration_since(Instant::now()));
@@ -297,14 +299,14 @@ impl Shared {
             .map_or(Duration::ZERO, |wire| wire.delay)
     }
 
-    /// Waits while a wire is cut. `None`: it is over.
+    /// Blocks while a wire is cut. Returns `None` after shutdown.
     fn await_open(&self, way: Way) -> Option<()> {
         let mut state = self.lock();
         if is_cut(&state, way) {
             state.wires.entry(way).or_default().held += 1;
         }
         while is_cut(&state, way) && !state.is_over {
-            state = self.changed.wait(state).expect("no panic under this lock");
+            state = self.changed.wait(state).expect("the mutex is not poisoned");
         }
         (!state.is_over).then_some(())
     }
@@ -314,7 +316,7 @@ fn is_cut(state: &State, way: Way) -> bool {
     state.wires.get(&way).is_some_and(|wire| wire.is_cut)
 }
 
-/// The node of an address; 0: none.
+/// Returns the id of the node with this address, or 0 if there is none.
 fn number(ip: IpAddr) -> u32 {
     match ip {
         IpAddr::V4(ip) if ip.octets()[..3] == [127, 0, 0] && ip.octets()[3] > 10 => {
@@ -331,7 +333,7 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_secs(10);
 
-    /// A connection from node 1 to node 2 through the wires, from both sides.
+    /// Returns both ends of a proxied connection from node 1 to node 2.
     fn pair(wires: &Wires, inside: &TcpListener) -> (TcpStream, TcpStream) {
         let socket = rustix::net::socket(
             rustix::net::AddressFamily::INET,
@@ -339,10 +341,11 @@ mod tests {
             None,
         );
         let socket = socket.expect("a socket");
-        rustix::net::bind(&socket, &SocketAddr::new(peer_ip(1), 0)).expect("loopback is wide");
-        rustix::net::connect(&socket, &wires.door(2)).expect("the door is open");
+        rustix::net::bind(&socket, &SocketAddr::new(peer_ip(1), 0))
+            .expect("failed to bind the loopback address");
+        rustix::net::connect(&socket, &wires.door(2)).expect("failed to connect to the proxy");
         let caller = TcpStream::from(socket);
-        let (called, _) = inside.accept().expect("it is connected");
+        let (called, _) = inside.accept().expect("failed to accept the connection");
         for end in [&caller, &called] {
             end.set_read_timeout(Some(LIMIT)).expect("a timeout");
         }
@@ -350,7 +353,8 @@ mod tests {
     }
 
     fn say(to: &mut TcpStream, word: &[u8]) {
-        to.write_all(word).expect("it is connected");
+        to.write_all(word)
+            .expect("failed to write to the connection");
     }
 
     fn hear(from: &mut TcpStream) -> [u8; 3] {
@@ -361,26 +365,33 @@ mod tests {
 
     #[test]
     fn a_wire_is_cut_in_one_direction() {
-        let inside = TcpListener::bind((peer_ip(2), 0)).expect("loopback is wide");
+        let inside =
+            TcpListener::bind((peer_ip(2), 0)).expect("failed to bind the loopback address");
         let nowhere = SocketAddr::new(peer_ip(1), 1);
-        let wires = Wires::new(&[nowhere, inside.local_addr().expect("it is bound")]);
+        let wires = Wires::new(&[nowhere, inside.local_addr().expect("the listener is bound")]);
         let (mut caller, mut called) = pair(&wires, &inside);
         say(&mut caller, b"one");
         assert_eq!(&hear(&mut called), b"one");
         wires.cut(&[(1, 2)]);
         say(&mut caller, b"two");
-        wait_until("the wire to hold it", LIMIT, || wires.held(&[(1, 2)]) == 1);
+        wait_until("the wire to hold the data", LIMIT, || {
+            wires.held(&[(1, 2)]) == 1
+        });
         say(&mut called, b"six");
         assert_eq!(&hear(&mut caller), b"six", "the other direction works");
         called.set_nonblocking(true).expect("a socket");
-        assert!(called.read(&mut [0; 3]).is_err(), "nothing came through");
+        assert!(called.read(&mut [0; 3]).is_err(), "data passed a cut wire");
         called.set_nonblocking(false).expect("a socket");
         wires.mend();
-        assert_eq!(&hear(&mut called), b"two", "it comes late");
-        wait_until("both to be counted", LIMIT, || {
+        assert_eq!(
+            &hear(&mut called),
+            b"two",
+            "held data is delivered after healing"
+        );
+        wait_until("both directions to be counted", LIMIT, || {
             wires.passed(&[(1, 2)]) == 2 && wires.passed(&[(2, 1)]) == 1
         });
-        assert_eq!(wires.reset(&[(2, 1)]), 0, "node 2 has called nobody");
+        assert_eq!(wires.reset(&[(2, 1)]), 0, "node 2 has opened no connection");
         assert_eq!(wires.reset(&[(1, 2)]), 1);
         let ended = caller.read(&mut [0; 3]);
         assert!(!matches!(ended, Ok(1..)), "{ended:?}");

@@ -1,5 +1,5 @@
-//! Text of people, in files and on command lines, is kept and shown as they wrote it; what can't be is refused by
-//! name.
+//! User-supplied text, in files and on the command line, is stored and displayed verbatim. Invalid input is rejected
+//! with an error that identifies it.
 
 use std::path::PathBuf;
 
@@ -8,10 +8,10 @@ use caucus_tests::process::{self, Finished, Words, command, finish};
 use caucus_tests::{Cluster, Options};
 use serde_json::{Value, json};
 
-/// Digits and an order that no float and no sorted map would keep.
+/// JSON whose digits would not survive a float and whose field order would not survive a sorted map.
 const EXACT: &str = r#"{"v":1.10,"b":12e5,"a":12345678901234567890123}"#;
 
-/// Runs a command against a cluster, which gets something to read.
+/// Runs a command against a cluster, with `input` on standard input.
 fn feed(cluster: &Cluster, words: &(impl Words + ?Sized), input: &[u8]) -> Finished {
     process::feed(
         command(words).env("CAUCUS_ENDPOINTS", cluster.endpoints()),
@@ -30,7 +30,7 @@ fn file(cluster: &Cluster, name: &str, bytes: &[u8]) -> String {
     path.to_str().expect("a path").to_owned()
 }
 
-/// The same text as editors, Windows and PowerShell save it.
+/// Returns the text in each encoding that editors, Windows and PowerShell use.
 fn saved(text: &str) -> Vec<(&'static str, Vec<u8>)> {
     let marked = format!("\u{feff}{text}");
     let utf16 = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect();
@@ -44,7 +44,7 @@ fn saved(text: &str) -> Vec<(&'static str, Vec<u8>)> {
 }
 
 #[test]
-fn files_and_words_are_kept_as_they_are_written() {
+fn files_and_arguments_are_preserved_verbatim() {
     let cluster = Cluster::start(Options::nodes(1));
     caucus_tests::parts!(
         values(&cluster),
@@ -107,7 +107,7 @@ fn transactions(cluster: &Cluster) {
     assert_eq!(run(cluster, "kv get /x/b"), " two  words \n");
 }
 
-/// Every file that is read as text, however it was saved.
+/// Every command that reads a text file accepts each encoding.
 fn files(cluster: &Cluster) {
     for (saving, name) in ["Zürich", "Ċ🙂"].into_iter().enumerate() {
         let lines = format!(
@@ -147,7 +147,7 @@ fn files(cluster: &Cluster) {
             assert!(fetched.contains(&format!("\"{name}\"")), "{how}: {fetched}");
         }
     }
-    // A value is bytes.
+    // A value is raw bytes and is not decoded.
     let bytes = b"\xef\xbb\xbfZ\xfcrich\r\n";
     let done = feed(cluster, "kv put /f/bytes - --content-type a/b", bytes);
     assert_eq!(done.code, Some(0), "{done:?}");
@@ -159,7 +159,7 @@ fn bytes_that_are_no_text(cluster: &Cluster) {
     let lines = b"{\"key\":\"/n/a\",\"value\":1}\n{\"key\":\"/n/b\",\"value\":\"Z\xfcrich\"}\n";
     let done = feed(cluster, "kv import - -o json", lines);
     done.says(1, &["line 2: not UTF-8", "1 lines failed"]);
-    let said: Value = serde_json::from_str(&done.stdout).expect("it is JSON");
+    let said: Value = serde_json::from_str(&done.stdout).expect("the output is JSON");
     assert_fields(&said, &json!({"imported": 1, "failed": 1}));
     assert!(!run(cluster, "kv list /n/").contains("/n/b"));
     let file = file(cluster, "latin", b"{}\n\nZ\xfcrich");
@@ -173,7 +173,7 @@ fn bytes_that_are_no_text(cluster: &Cluster) {
     }
 }
 
-/// An export is the same after it was imported.
+/// An export is unchanged by a round trip through import.
 fn there_and_back(cluster: &Cluster) {
     let values: [(&str, &str, &[u8]); 9] = [
         (
@@ -209,7 +209,7 @@ fn there_and_back(cluster: &Cluster) {
     assert_eq!(run(cluster, "kv export --prefix /r/"), exported);
     let lines = run(cluster, "kv get /r/lines");
     assert_eq!(lines.as_bytes(), values[0].2);
-    // What is held while it is exported isn't held by nobody when that is imported.
+    // A lock that is held during an export is not imported as an orphaned lock.
     let script = "\"$0\" kv export";
     let binary = caucus_tests::process::caucus();
     let binary = binary.to_str().expect("a path");

@@ -1,4 +1,4 @@
-//! Backups of real clusters: under load, taken to another size, to a moment in the past, and by the cluster itself.
+//! Backup and restore on real clusters: under load, to a different cluster size, point-in-time, and scheduled.
 
 #[path = "backup/destinations.rs"]
 mod destinations;
@@ -19,10 +19,10 @@ use caucus_tests::wait::{LIMIT, wait_for};
 use caucus_tests::{Cluster, Options, say_skipped};
 use serde_json::{Value, json};
 
-/// Keys with a lease, in the order in which they are made.
+/// The keys with a lease, in creation order.
 const QUEUE: [u32; 6] = [4, 1, 5, 0, 2, 3];
 
-/// All keys as of a revision; without what is other in a restored store.
+/// Lists all keys at a revision, without the revision fields, which differ after a restore.
 fn listed(node: &mut Client, revision: Option<u64>) -> Vec<Value> {
     let revision = revision.map_or_else(String::new, |revision| format!("&revision={revision}"));
     let mut all = Vec::new();
@@ -49,12 +49,12 @@ fn listed(node: &mut Client, revision: Option<u64>) -> Vec<Value> {
 fn latest(folder: &str) -> u64 {
     let all = run(&format!("backup list {folder} -o json")).json();
     let last = all.as_array().and_then(|all| all.last());
-    last.expect("there is one")["revision"]
+    last.expect("a backup exists")["revision"]
         .as_u64()
         .expect("a number")
 }
 
-/// Saves again and again while two write, and a node is lost on the way; the revisions of the backups.
+/// Takes repeated backups while two clients write, and kills a node midway. Returns the revisions of the backups.
 fn save_under_load(cluster: &mut Cluster, folder: &str) -> Vec<u64> {
     let endpoints = cluster.endpoints();
     let is_over = AtomicBool::new(false);
@@ -68,7 +68,7 @@ fn save_under_load(cluster: &mut Cluster, folder: &str) -> Vec<u64> {
                 while !is_over.load(Ordering::Relaxed) {
                     number += 1;
                     let key = format!("/v1/kv/%2Fmany%2F{writer}%2F{}", number % 200);
-                    // Some fail when a leader is gone, and nobody cares.
+                    // Some writes fail during leader failover, which is harmless here.
                     _ = match number % 5 {
                         0 => node.try_send("DELETE", &key, &Value::Null),
                         _ => node.try_send("PUT", &key, &json!({ "number": number })),
@@ -79,7 +79,7 @@ fn save_under_load(cluster: &mut Cluster, folder: &str) -> Vec<u64> {
         let mut revisions = Vec::new();
         for round in 0..5 {
             let before = latest_or_zero(folder);
-            wait_for("there is something new", LIMIT, || {
+            wait_for("a backup with a newer revision", LIMIT, || {
                 run_at(&endpoints, &format!("backup create {folder}")[..]).succeeds();
                 (latest(folder) > before).then_some(())
             });
@@ -95,7 +95,7 @@ fn save_under_load(cluster: &mut Cluster, folder: &str) -> Vec<u64> {
 }
 
 #[test]
-fn a_lost_cluster_comes_back_at_another_size_as_of_any_revision() {
+fn backup_restores_to_any_revision_and_a_different_cluster_size() {
     let folder = tempfile::tempdir().expect("a folder");
     let folder = folder.path().join("backups").display().to_string();
     let mut cluster = Cluster::start(Options::nodes(3));
@@ -141,13 +141,13 @@ fn restored_whole(folder: &str, wanted: &[Value]) {
     let lease = node.get("/v1/leases/77?keys").done();
     let keys = lease["keys"].as_array().map(Vec::len);
     assert_eq!(keys, Some(QUEUE.len()), "{lease}");
-    // Whoever was first is it still.
+    // The creation order of the keys is preserved.
     let made = QUEUE.map(|number| {
         let item = node.get(&format!("/v1/kv/%2Fqueue%2F{number}")).done();
         item["create_revision"].as_u64().expect("a number")
     });
     assert!(made.is_sorted(), "{made:?}");
-    // No client of before is told that nothing has happened since.
+    // Revisions jump ahead, so a client of the old cluster cannot conclude that nothing has changed.
     let highest = latest(folder);
     let put = node.put("/v1/kv/%2Fnew", &json!(1)).done();
     let revision = put["revision"].as_u64();
@@ -170,13 +170,13 @@ fn latest_or_zero(folder: &str) -> u64 {
 }
 
 #[test]
-fn a_cluster_saves_itself_and_says_so() {
+fn scheduled_backup_is_taken_and_listed() {
     let cluster = Cluster::prepare(Options::nodes(3));
     let folder = cluster.dir().join("saved");
     let mut cluster = cluster.with(&format!("backup.to={}", folder.display()));
     cluster.up();
     run_at(&cluster.endpoints(), "kv put /a 1").succeeds();
-    let told = wait_for("the first backup is made", LIMIT, || {
+    let told = wait_for("the first backup", LIMIT, || {
         let told = cluster.client(2).get("/v1/backups").done();
         let is_there = !told["backups"].as_array().expect("a list").is_empty();
         is_there.then_some(told)
@@ -187,7 +187,7 @@ fn a_cluster_saves_itself_and_says_so() {
 }
 
 #[test]
-fn everything_is_saved_again_when_the_past_is_forgotten() {
+fn backup_is_full_after_history_is_compacted() {
     let folder = tempfile::tempdir().expect("a folder");
     let folder = folder.path().display().to_string();
     let cluster = Cluster::start(Options::nodes(3));
@@ -207,7 +207,7 @@ fn everything_is_saved_again_when_the_past_is_forgotten() {
 }
 
 #[test]
-fn a_full_disk_is_named_and_leaves_no_backup() {
+fn full_disk_is_reported_and_leaves_no_partial_backup() {
     let dir = tempfile::tempdir().expect("a folder");
     let folder = dir.path().join("small");
     let disks = match Disks::mount(std::slice::from_ref(&folder), "1m") {
@@ -218,7 +218,7 @@ fn a_full_disk_is_named_and_leaves_no_backup() {
     let node = &mut cluster.client(1);
     let mut random = Random::new(1);
     for number in 0..800 {
-        // Nothing that could be compressed.
+        // The values are incompressible.
         let value: Vec<String> = (0..500)
             .map(|_| random.below(u64::MAX).to_string())
             .collect();
@@ -239,14 +239,14 @@ fn a_full_disk_is_named_and_leaves_no_backup() {
 }
 
 #[test]
-fn what_cant_be_is_said_in_time() {
+fn invalid_backup_arguments_fail_early() {
     let folder = tempfile::tempdir().expect("a folder");
     let at = |name: &str| folder.path().join(name).display().to_string();
     run(&format!("backup list {}", at("none"))).fails(2, &["there is no such folder"]);
     run(&format!("restore {}", folder.path().display())).fails(2, &["there is no backup there"]);
     run(&format!("backup verify {}", folder.path().display())).fails(2, &["there is no backup"]);
     run("backup list ftp://a/b").fails(2, &["ftp://a/b", "s3://BUCKET/PREFIX"]);
-    std::fs::write(at("key"), "short").expect("it can be written");
+    std::fs::write(at("key"), "short").expect("failed to write the key file");
     let short = format!("backup create {} --key-file {}", at("b"), at("key"));
     run(&short).fails(2, &["32 characters"]);
     run(&format!(

@@ -1,5 +1,5 @@
-//! Requests that make no sense: each gets a problem that says what is wrong, changes nothing and leaves
-//! the connection as good as it was.
+//! Invalid requests. Each one returns a problem that explains the error, changes nothing, and leaves the connection
+//! usable.
 
 use caucus_tests::http::{Answer, Connection};
 use caucus_tests::json::assert_fields;
@@ -11,7 +11,7 @@ const REQUEST_BYTES_MAX: usize = 3 << 19;
 const VALUE_BYTES_MAX: usize = REQUEST_BYTES_MAX - 8;
 const BATCH_OPERATIONS_MAX: usize = 1024;
 
-/// A request and what must come of it.
+/// A request and its expected response.
 struct Case {
     what: &'static str,
     method: &'static str,
@@ -20,7 +20,7 @@ struct Case {
     body: Vec<u8>,
     status: u16,
     code: &'static str,
-    /// The words that the explanation must have: what is allowed.
+    /// The text that the problem's `detail` must contain, which states the allowed input.
     allowed: &'static str,
 }
 
@@ -72,7 +72,8 @@ fn bad_requests_are_refused_and_change_nothing() {
     let mut client = cluster.client(1);
     kv::put(&mut client, SENTINEL, &json!({"n": 1}));
     let before = kv::list(&mut client, "");
-    let mut connection = Connection::open(&cluster.address(1)).expect("the node listens");
+    let mut connection =
+        Connection::open(&cluster.address(1)).expect("failed to connect to the node");
     let mut wrong = Vec::new();
     for case in cases() {
         let exchanged = connection
@@ -86,13 +87,18 @@ fn bad_requests_are_refused_and_change_nothing() {
         match exchanged {
             Ok((answer, after)) => wrong.extend(judge(&case, &answer, &after)),
             Err(error) => {
-                wrong.push(format!("{}: the connection is gone: {error}", case.what));
-                connection = Connection::open(&cluster.address(1)).expect("the node listens");
+                wrong.push(format!("{}: the connection was closed: {error}", case.what));
+                connection =
+                    Connection::open(&cluster.address(1)).expect("failed to connect to the node");
             }
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
-    assert_eq!(kv::list(&mut client, ""), before, "something was changed");
+    assert_eq!(
+        kv::list(&mut client, ""),
+        before,
+        "an invalid request changed data"
+    );
 }
 
 fn judge(case: &Case, answer: &Answer, after: &Answer) -> Option<String> {
@@ -114,11 +120,11 @@ fn judge(case: &Case, answer: &Answer, after: &Answer) -> Option<String> {
         return None;
     }
     if answer.header("content-type") != Some("application/problem+json") {
-        return said("not a problem");
+        return said("not a problem response");
     }
     let problem = answer.json();
     if case.status == 405 && answer.header("allow").is_none() {
-        return said("doesn't say what is allowed");
+        return said("missing Allow header");
     }
     let text = |field: &str| problem[field].as_str().unwrap_or_default().to_owned();
     if text("code") != case.code {
@@ -135,13 +141,13 @@ fn judge(case: &Case, answer: &Answer, after: &Answer) -> Option<String> {
     };
     if problem["retryable"] != json!(false) || problem["outcome"] != outcome {
         return said(&format!(
-            "expected to be told not to retry, outcome {outcome}"
+            "expected a non-retryable problem with outcome {outcome}"
         ));
     }
     let same = problem["status"] == json!(case.status) && !text("title").is_empty();
     match same && text("type").ends_with(case.code) {
         true => None,
-        false => said("needs type, title and status"),
+        false => said("missing or wrong type, title or status"),
     }
 }
 
@@ -168,12 +174,32 @@ fn keys() -> Vec<Case> {
         case("empty key, get", ("GET", "/v1/kv/"), empty),
         case("empty key, delete", ("DELETE", "/v1/kv/"), empty),
         case("empty key, ring", ("GET", "/v1/ring?key="), empty),
-        text(case("no hexadecimal", ("PUT", "/v1/kv/a%zz"), encoding)).allowed("hexadecimal"),
-        case("cut short", ("GET", "/v1/kv/a%2"), encoding).allowed("hexadecimal"),
-        case("cut shorter", ("DELETE", "/v1/kv/a%"), encoding).allowed("hexadecimal"),
-        case("no UTF-8", ("GET", "/v1/kv/a%ff"), (400, "bad_utf8_key")).allowed("key64"),
+        text(case(
+            "invalid percent escape",
+            ("PUT", "/v1/kv/a%zz"),
+            encoding,
+        ))
+        .allowed("hexadecimal"),
         case(
-            "no base64",
+            "percent escape with one digit",
+            ("GET", "/v1/kv/a%2"),
+            encoding,
+        )
+        .allowed("hexadecimal"),
+        case(
+            "percent escape without digits",
+            ("DELETE", "/v1/kv/a%"),
+            encoding,
+        )
+        .allowed("hexadecimal"),
+        case(
+            "invalid UTF-8",
+            ("GET", "/v1/kv/a%ff"),
+            (400, "bad_utf8_key"),
+        )
+        .allowed("key64"),
+        case(
+            "invalid base64",
             ("GET", "/v1/kv?key64=!"),
             (400, "bad_query_value"),
         )
@@ -201,12 +227,7 @@ fn methods() -> Vec<Case> {
     vec![
         wrong("method on a key", "PATCH", &key, "GET, HEAD, PUT, DELETE"),
         wrong("post to a key", "POST", &key, "GET, HEAD, PUT, DELETE"),
-        wrong(
-            "a method of one's own",
-            "BREW",
-            &key,
-            "GET, HEAD, PUT, DELETE",
-        ),
+        wrong("nonstandard method", "BREW", &key, "GET, HEAD, PUT, DELETE"),
         wrong("method on the list", "POST", "/v1/kv", "GET"),
         wrong("method on the batch", "GET", "/v1/batch", "POST"),
         wrong("method on the cluster", "PUT", "/v1/cluster", "GET"),
@@ -247,16 +268,16 @@ fn bodies() -> Vec<Case> {
         )
         .json(vec![b' '; REQUEST_BYTES_MAX + 1])
         .allowed("1572864"),
-        put("a value that is no JSON", (400, "malformed_json")).json("{\"a\":"),
+        put("invalid JSON value", (400, "malformed_json")).json("{\"a\":"),
         put("two values", (400, "malformed_json")).json("1 2"),
         put("no value", (400, "malformed_json")).json(""),
-        put("a text that is none", kind)
+        put("invalid text value", kind)
             .header("content-type", "text/plain")
             .body(b"\xff"),
-        put("a number that is none", kind)
+        put("invalid integer value", kind)
             .header("content-type", integer)
             .body("seven"),
-        put("no media type", kind)
+        put("invalid media type", kind)
             .header("content-type", "json")
             .body("1")
             .allowed("type/subtype"),
@@ -269,7 +290,7 @@ fn conditions() -> Vec<Case> {
         let case = case(what, request, (400, "malformed_if_match")).header(name, value);
         case.json("1").allowed("\"42\"")
     };
-    // It is one, and never that of what is there.
+    // These ETags are well-formed but never match the stored value.
     let others = |what, value| {
         let request = ("PUT", kv::path(SENTINEL));
         let case = case(what, request, (412, "condition_failed"));
@@ -282,17 +303,17 @@ fn conditions() -> Vec<Case> {
     };
     vec![
         with("a word", "if-match", "abc"),
-        with("an open quote", "if-match", "\"1"),
+        with("unterminated quote", "if-match", "\"1"),
         others("another's tag", "\"abc\""),
         others("a proxy's tag", "\"42-gzip\""),
-        others("a number too large", "\"99999999999999999999999\""),
+        others("number too large", "\"99999999999999999999999\""),
         others("a weak tag", "W/\"1\""),
-        with("another condition", "if-none-match", "nothing"),
+        with("invalid If-None-Match", "if-none-match", "nothing"),
         with("both conditions", "if-none-match", "*")
             .header("if-match", "\"1\"")
             .allowed("not both"),
-        read("a word, get", "GET", "abc"),
-        read("a word, delete", "DELETE", "abc"),
+        read("unquoted ETag, get", "GET", "abc"),
+        read("unquoted ETag, delete", "DELETE", "abc"),
     ]
 }
 
@@ -321,20 +342,20 @@ fn queries() -> Vec<Case> {
             .allowed("timeout"),
         get("two keys", "key64=YQ", unknown).allowed("raw"),
         get("twice", "raw=1&raw=1", value),
-        get("no switch", "raw=maybe", value).allowed("`true` or `false`"),
-        get("no consistency", "consistency=weak", value).allowed("`global`"),
-        get("no time", "timeout=0", value).allowed("seconds"),
-        get("no number of seconds", "timeout=soon", value).allowed("seconds"),
-        get("too much time", "timeout=1e9", value).allowed("at most"),
-        case("no time, header", ("GET", &key), value)
+        get("invalid boolean", "raw=maybe", value).allowed("`true` or `false`"),
+        get("invalid consistency", "consistency=weak", value).allowed("`global`"),
+        get("zero timeout", "timeout=0", value).allowed("seconds"),
+        get("non-numeric timeout", "timeout=soon", value).allowed("seconds"),
+        get("timeout too large", "timeout=1e9", value).allowed("at most"),
+        case("negative timeout, header", ("GET", &key), value)
             .header("caucus-timeout", "-1")
             .allowed("seconds"),
-        list("limit is no number", "limit=many", value).allowed("10000"),
+        list("limit is not a number", "limit=many", value).allowed("10000"),
         list("limit is negative", "limit=-1", value).allowed("10000"),
-        list("limit is nothing", "limit=0", value).allowed("10000"),
+        list("limit is zero", "limit=0", value).allowed("10000"),
         list("limit is too high", "limit=10001", value).allowed("10000"),
-        list("no delimiter", "delimiter=", value).allowed("byte"),
-        list("a made-up cursor", "cursor=!!!", (400, "invalid_cursor")),
+        list("empty delimiter", "delimiter=", value).allowed("byte"),
+        list("invalid cursor", "cursor=!!!", (400, "invalid_cursor")),
         list(
             "bad encoding in a query",
             "prefix=%zz",
@@ -350,7 +371,7 @@ fn batches() -> Vec<Case> {
     let json = (400, "malformed_json");
     let broken = json!({"operations": [put, {"put": {"key": 1, "value": 1}}]});
     vec![
-        batch("no JSON", json, "{\"operations\":[".to_owned()),
+        batch("invalid JSON", json, "{\"operations\":[".to_owned()),
         batch("not an object", json, "[]".to_owned()),
         batch("no operations", json, "{}".to_owned()),
         batch(
@@ -375,9 +396,9 @@ fn batches() -> Vec<Case> {
     ]
 }
 
-/// A request whose rest can't be told from the next one ends its own connection and no other.
+/// A request whose remainder cannot be separated from the next request closes only its own connection.
 #[test]
-fn a_body_that_stays_away_costs_only_its_connection() {
+fn incomplete_body_closes_only_its_connection() {
     let cluster = Cluster::start(Options::nodes(1).set("http.body_timeout_ms=200"));
     let mut client = cluster.client(1);
     kv::put(&mut client, SENTINEL, &json!(1));
@@ -385,13 +406,15 @@ fn a_body_that_stays_away_costs_only_its_connection() {
         "PUT {} HTTP/1.1\r\nhost: x\r\ncontent-length: 9\r\n\r\nhalf",
         kv::path(SENTINEL)
     );
-    let mut late = Connection::open(&cluster.address(1)).expect("the node listens");
-    let answer = late.send_raw(head.as_bytes(), false).expect("an answer");
+    let mut late = Connection::open(&cluster.address(1)).expect("failed to connect to the node");
+    let answer = late
+        .send_raw(head.as_bytes(), false)
+        .expect("the node responds");
     answer.assert_problem(408, "body_timeout");
     assert_eq!(answer.header("connection"), Some("close"));
     assert_eq!(answer.json()["outcome"], "not_applied");
-    let mut cut = Connection::open(&cluster.address(1)).expect("the node listens");
-    // There may be nobody left to answer.
+    let mut cut = Connection::open(&cluster.address(1)).expect("failed to connect to the node");
+    // The server may close the connection without responding.
     if let Ok(answer) = cut.send_raw(head.as_bytes(), true) {
         answer.assert_problem(400, "body_incomplete");
     }
@@ -400,17 +423,18 @@ fn a_body_that_stays_away_costs_only_its_connection() {
         b"GET\r\n\r\n",
         b"\r\n\r\n\0",
     ] {
-        let mut stranger = Connection::open(&cluster.address(1)).expect("the node listens");
+        let mut stranger =
+            Connection::open(&cluster.address(1)).expect("failed to connect to the node");
         if let Ok(answer) = stranger.send_raw(noise, true) {
             assert_eq!(answer.status, 400);
         }
     }
-    let found = kv::get(&mut client, SENTINEL).expect("it was acknowledged");
+    let found = kv::get(&mut client, SENTINEL).expect("the acknowledged write exists");
     assert_fields(&found, &json!({"value": 1, "version": 1}));
 }
 
 #[test]
-fn a_bad_operation_of_a_batch_fails_alone() {
+fn invalid_batch_operation_does_not_fail_the_others() {
     let cluster = Cluster::start(Options::nodes(1));
     let mut client = cluster.client(1);
     let long = "k".repeat(KEY_BYTES_MAX + 1);
@@ -423,7 +447,7 @@ fn a_bad_operation_of_a_batch_fails_alone() {
     ]});
     let headers = [("content-type", "application/json")];
     let answer = client.request("POST", "/v1/batch", &headers, body.to_string().as_bytes());
-    let answer = answer.expect("the node answers");
+    let answer = answer.expect("the node responds");
     assert_eq!(answer.status, 200, "{}", answer.text());
     let results = answer.json()["results"]
         .as_array()

@@ -1,4 +1,4 @@
-//! The command line against a real cluster: data on standard output, talk on standard error, exit codes.
+//! The CLI against a real cluster: data on standard output, diagnostics on standard error, and exit codes.
 
 use caucus_tests::json::{assert_fields, count};
 use caucus_tests::process::{Finished, Process, Words, command, feed, finish, run, run_at};
@@ -12,7 +12,7 @@ fn at(cluster: &Cluster, words: &(impl Words + ?Sized)) -> Finished {
 }
 
 #[test]
-fn keys_from_the_command_line() {
+fn cli_puts_gets_and_deletes_keys() {
     let cluster = Cluster::start(Options::nodes(1));
     let put = at(&cluster, "kv put /config/limit 42 --json -o json").json();
     assert_eq!(
@@ -20,7 +20,7 @@ fn keys_from_the_command_line() {
         (Some("/config/limit"), Some(1))
     );
     let revision = put["revision"].as_u64().expect("a revision").to_string();
-    // A value comes out as the bytes that went in.
+    // A value is printed byte for byte as it was written.
     assert_eq!(at(&cluster, "kv get /config/limit").succeeds(), "42");
     let whole = at(&cluster, "kv get /config/limit -o json").json();
     assert_fields(
@@ -47,7 +47,7 @@ fn keys_from_the_command_line() {
 }
 
 #[test]
-fn listings_from_the_command_line() {
+fn cli_lists_keys() {
     let cluster = Cluster::start(Options::nodes(1));
     kv::put(&mut cluster.client(1), "/config/limit", &json!(42));
     at(&cluster, &["kv", "put", "/config/motd", "grüß dich\n"]).succeeds();
@@ -70,7 +70,7 @@ fn listings_from_the_command_line() {
 }
 
 #[test]
-fn lines_go_in_and_come_out() {
+fn cli_imports_and_exports_ndjson() {
     let cluster = Cluster::start(Options::nodes(1));
     let lines = [
         json!({"key": "/l/bytes", "value64": "/wA=", "content_type": "image/png"}),
@@ -79,7 +79,7 @@ fn lines_go_in_and_come_out() {
         json!({"key": "/l/text", "value": "zwei\nZeilen", "content_type": "text/plain"}),
     ];
     let lines: Vec<String> = lines.iter().map(|line| format!("{line}\n")).collect();
-    // Of two lines with one key the later one wins.
+    // If two lines have the same key, the later one wins.
     let early = "{\"key\": \"/l/text\", \"value\": \"early\"}\n\n";
     let imported = import(&cluster, &[], &format!("{early}{}", lines.concat()));
     imported.says(0, &["imported 5 keys"]);
@@ -87,7 +87,7 @@ fn lines_go_in_and_come_out() {
     exported.says(0, &["exported 4 keys"]);
     assert_eq!(values(&exported.succeeds()), values(&lines.concat()));
 
-    // What is wrong is named by its line; the rest goes in.
+    // Invalid lines are reported by line number, and the other lines are imported.
     let broken = "{\"key\": \"/m/1\", \"value\": 1}\nnonsense\n{\"key\": \"\", \"value\": 1}\n\
                   {\"key\": \"/m/4\", \"value\": 4}\n";
     let imported = import(&cluster, &[], broken);
@@ -96,7 +96,7 @@ fn lines_go_in_and_come_out() {
     assert_eq!(imported.stdout, "");
     assert_eq!(kv::list(&mut cluster.client(1), "/m/").len(), 2);
 
-    // Lines that are values, with their key inside.
+    // Each line is a value that contains its own key.
     let people = "{\"id\": \"ada\", \"born\": 1815}\n{\"id\": \"alan\", \"born\": 1912}\n";
     let imported = import(
         &cluster,
@@ -104,7 +104,7 @@ fn lines_go_in_and_come_out() {
         people,
     );
     assert_eq!(imported.code, Some(0), "{imported:?}");
-    let ada = kv::get(&mut cluster.client(1), "/people/ada").expect("it was imported");
+    let ada = kv::get(&mut cluster.client(1), "/people/ada").expect("the key was imported");
     assert_eq!(ada["value"], json!({"id": "ada", "born": 1815}));
     at(&cluster, "kv import /nowhere.ndjson").fails(2, &["/nowhere.ndjson"]);
 }
@@ -117,11 +117,11 @@ fn import(cluster: &Cluster, options: &[&str], lines: &str) -> Finished {
 
 fn values(lines: &str) -> Vec<Value> {
     let lines = lines.lines().map(serde_json::from_str);
-    lines.collect::<Result<_, _>>().expect("lines of JSON")
+    lines.collect::<Result<_, _>>().expect("each line is JSON")
 }
 
 #[test]
-fn the_cluster_from_the_command_line() {
+fn cli_shows_the_cluster() {
     let cluster = Cluster::start(Options::nodes(3).set("cluster.groups=4"));
     let shown = at(&cluster, "cluster -o json").json();
     let nodes = shown["nodes"].as_array().expect("nodes");
@@ -141,18 +141,18 @@ fn the_cluster_from_the_command_line() {
     for form in ["table", "yaml"] {
         let text = at(&cluster, &format!("cluster -o {form}")).succeeds();
         for address in &expected {
-            assert!(text.contains(address), "no {address} in {text}");
+            assert!(text.contains(address), "{address} not found in {text}");
         }
     }
     parts_of_the_cluster(&cluster);
-    // From the environment, without the scheme, the first of them dead.
+    // The endpoints come from the environment and have no scheme. The first one is unreachable.
     let mut put = command("kv put /from/environment x -o json");
     let dead = ports::free_base(1);
     let endpoints = format!("127.0.0.1:{dead},{}", cluster.address(2));
     finish(put.env("CAUCUS_ENDPOINTS", endpoints)).succeeds();
 }
 
-/// Nodes, groups, vnodes and the ring: lists and single ones tell the same.
+/// The list and show commands agree on nodes, groups, vnodes and the ring.
 fn parts_of_the_cluster(cluster: &Cluster) {
     let show = |words: &str| -> Value { at(cluster, &format!("{words} -o json")).json() };
     wait_until("a healthy cluster", LIMIT, || {
@@ -160,7 +160,7 @@ fn parts_of_the_cluster(cluster: &Cluster) {
     });
     assert_eq!(at(cluster, "cluster status").succeeds(), "healthy\n");
     assert_eq!(show("cluster status")["problems"], json!([]));
-    wait_until("all reports", LIMIT, || {
+    wait_until("every node to report its release", LIMIT, || {
         let nodes = show("node list");
         let nodes = nodes.as_array().expect("nodes");
         nodes
@@ -222,7 +222,7 @@ fn parts_of_the_cluster(cluster: &Cluster) {
 }
 
 #[test]
-fn a_cluster_that_is_not_there() {
+fn cli_reports_an_unreachable_cluster() {
     let endpoint = format!("http://127.0.0.1:{}", ports::free_base(1));
     for words in [
         "cluster",
@@ -239,7 +239,7 @@ fn a_cluster_that_is_not_there() {
 }
 
 #[test]
-fn every_command_explains_itself() {
+fn every_command_has_help() {
     let commands = ", server, join, dev, kv, kv put, kv get, kv del, kv list, kv import, kv export, \
                     cluster, node list, group show, vnode list, ring show, config, config reference, config check, bench, completions";
     for words in commands.split(", ") {
@@ -251,7 +251,7 @@ fn every_command_explains_itself() {
         assert!(is_shown, "{words:?}: {}", finished.stdout);
         assert!(
             !finished.stdout.contains("--parent"),
-            "{words:?} shows what is ours"
+            "{words:?} shows an internal flag"
         );
     }
     let version = run("--version").succeeds();
@@ -276,7 +276,7 @@ fn shown(cluster: &Cluster, words: &(impl Words + ?Sized)) -> Value {
 }
 
 #[test]
-fn transactions_and_the_past_from_the_command_line() {
+fn cli_runs_transactions_and_reads_history() {
     let cluster = Cluster::start(Options::nodes(1));
     let swap = [
         "txn",
@@ -297,7 +297,7 @@ fn transactions_and_the_past_from_the_command_line() {
     let second = at(&cluster, &[&swap[..], &["-o", "json"]].concat());
     assert_eq!(second.code, Some(1), "{}", second.stderr);
     assert!(second.stderr.contains("does not"), "{}", second.stderr);
-    let second: Value = serde_json::from_str(&second.stdout).expect("it is JSON");
+    let second: Value = serde_json::from_str(&second.stdout).expect("the output is JSON");
     assert_eq!(
         second["results"][0]["changed"]["value"],
         json!(4),
@@ -336,7 +336,7 @@ fn transactions_and_the_past_from_the_command_line() {
 }
 
 #[test]
-fn watches_from_the_command_line() {
+fn cli_watch_survives_node_failure() {
     let mut cluster = Cluster::start(Options::nodes(3));
     let put = |key: &str, value: &str| {
         at(&cluster, &["kv", "put", key, value]).succeeds();
@@ -348,10 +348,12 @@ fn watches_from_the_command_line() {
     let mut watch = command(&words);
     watch.args(["--endpoints", &endpoints]);
     let mut watching = Process::start(watch, cluster.dir(), "watch");
-    wait_until("the state", LIMIT, || watching.stdout().contains("synced"));
+    wait_until("the initial state", LIMIT, || {
+        watching.stdout().contains("synced")
+    });
     put("/w/2/b", "two");
     wait_until("a change", LIMIT, || watching.stdout().contains("/w/2/b"));
-    // The node that it is connected to.
+    // Kill the node that the watch is connected to.
     cluster.kill(1);
     at(&cluster, "kv put /w/3/c three").succeeds();
     at(&cluster, "kv del /w/1/a").succeeds();

@@ -9,7 +9,7 @@ use caucus_tests::{Cluster, Options, kv};
 use serde_json::{Value, json};
 
 #[test]
-fn so_many_revisions_are_kept() {
+fn retention_keeps_the_configured_number_of_revisions() {
     let cluster = Cluster::start(Options::nodes(3).set("history.keep_revisions=50"));
     let mut client = cluster.client(1);
     let first = kv::put(&mut client, "/past/a/key", &json!(0));
@@ -21,7 +21,7 @@ fn so_many_revisions_are_kept() {
         let target = format!("{}?revision={revision}", kv::path("/past/a/key"));
         client.get(&target)
     };
-    wait_until("old revisions to be refused", LIMIT, || {
+    wait_until("reads of old revisions to be rejected", LIMIT, || {
         read(first).status == 410
     });
     assert_eq!(read(first).problem_code(), "compacted");
@@ -31,12 +31,12 @@ fn so_many_revisions_are_kept() {
     assert_eq!(
         read(newest - 1).json()["value"],
         json!(198),
-        "it is young enough"
+        "the revision is within the retention"
     );
-    // On every node the replica of the group lets go of what nobody can read any more.
+    // On every node, the group's replica removes the records that can no longer be read.
     for node in cluster.nodes() {
         let mut client = cluster.client(node);
-        wait_until("what was replaced to be removed", LIMIT, || {
+        wait_until("overwritten records to be removed", LIMIT, || {
             let removed = Scrape::of(&mut client).sum("caucus_shard_compacted_records_total", &[]);
             removed >= 100.0
         });
@@ -44,7 +44,7 @@ fn so_many_revisions_are_kept() {
 }
 
 #[test]
-fn compaction_by_age_keeps_younger_history() {
+fn compaction_by_age_keeps_newer_history() {
     let mut cluster = Cluster::start(Options::nodes(1));
     let (endpoints, mut client) = (cluster.endpoints(), cluster.client(1));
     let compact = |keep: &str| run_at(&endpoints, &["compact", "--keep", keep, "-o", "json"]);
@@ -92,9 +92,9 @@ fn compaction_by_age_keeps_younger_history() {
 }
 
 #[test]
-fn metrics_show_history_apart_from_live_data() {
+fn metrics_report_history_and_live_data_separately() {
     const MIB: f64 = 1_048_576.0;
-    // The memtables of so small a node are flushed after 1 MiB, and the estimates cover only flushed data.
+    // With this little memory, memtables are flushed after 1 MiB. The estimates cover only flushed data.
     let cluster = Cluster::start(Options::nodes(1).set("node.memory_bytes=16777216"));
     let mut client = cluster.client(1);
     let metric = |name| Scrape::of(&mut cluster.client(1)).sum(name, &[]);

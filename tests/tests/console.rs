@@ -1,21 +1,21 @@
-//! What runs in Node.js: the web console in a real browser, and etcd's client.
+//! Tests that run in Node.js: the web console in a real browser, and the etcd client for Node.js.
 
 use std::path::PathBuf;
 use std::process::Command;
 
 use caucus_tests::{Guarded, process, say_skipped, sources};
 
-/// Of `tests/console/run`: npm or the browser is missing.
+/// The exit code of `tests/console/run` when npm or the browser is missing.
 const MISSING: i32 = 77;
 
 #[test]
-fn a_newcomer_finds_the_way() {
+fn web_console_works_in_a_browser() {
     run(Command::new(script()).arg(process::caucus()));
 }
 
-/// Its permissions are tried too, and what it says of them.
+/// Also tests the client's permissions and the errors that it reports for them.
 #[test]
-fn etcds_client_for_node_works_as_a_user_through_tls() {
+fn nodejs_etcd_client_works_with_tls_and_auth() {
     let guarded = Guarded::start(3);
     for words in [
         "role set own --readwrite /own/",
@@ -35,7 +35,7 @@ fn script() -> PathBuf {
 }
 
 fn run(command: &mut Command) {
-    let done = command.output().expect("it starts");
+    let done = command.output().expect("failed to start the script");
     let said = [done.stdout, done.stderr].concat();
     let said = String::from_utf8_lossy(&said);
     match done.status.code() {

@@ -1,4 +1,4 @@
-//! The command line and the client library of what people coordinate with, by real processes.
+//! The coordination recipes through the CLI and the SDK, against real processes.
 
 #[path = "coordinate/failover.rs"]
 mod failover;
@@ -28,7 +28,7 @@ fn ended(cluster: &Cluster, args: &(impl Words + ?Sized)) -> Finished {
     process::finish(&mut caucus(cluster, args))
 }
 
-/// The output of a command; panics if it fails.
+/// Runs a command and returns its output. Panics if the command fails.
 #[track_caller]
 fn run(cluster: &Cluster, args: &(impl Words + ?Sized)) -> String {
     ended(cluster, args).succeeds()
@@ -40,7 +40,7 @@ fn json(cluster: &Cluster, args: &(impl Words + ?Sized)) -> Value {
 }
 
 #[test]
-fn commands_coordinate() {
+fn cli_runs_coordination_recipes() {
     let cluster = Cluster::start(Options::nodes(3));
     caucus_tests::parts!(
         leases(&cluster),
@@ -154,7 +154,9 @@ fn a_command_under_a_lock(cluster: &Cluster) {
     );
     assert!(again.trim().parse::<u64>().expect("a token") > token);
     let mut held = Process::start(caucus(cluster, "lock l --owner me"), cluster.dir(), "lock");
-    wait_until("it holds", LIMIT, || !held.stdout().is_empty());
+    wait_until("the lock to be acquired", LIMIT, || {
+        !held.stdout().is_empty()
+    });
     let shown = json(cluster, "lock l --show");
     assert_eq!(shown["holders"][0]["owner"], json!("me"));
     let busy = ended(cluster, "lock l --wait 0 -- true");
@@ -164,7 +166,7 @@ fn a_command_under_a_lock(cluster: &Cluster) {
     assert_eq!(json(cluster, "lock l --show")["holders"], json!([]));
 }
 
-/// A lock that nobody can use is given back at once.
+/// A lock is released immediately if its command fails to start.
 fn a_command_that_does_not_start(cluster: &Cluster) {
     for (words, holders) in [
         (["lock", "typo"], ["lock", "typo", "--show"]),
@@ -181,19 +183,21 @@ fn a_command_that_does_not_start(cluster: &Cluster) {
     }
 }
 
-/// Signals reach the command, and if the one who holds the lock is killed so is the command.
+/// Signals are forwarded to the command, and killing the lock holder also kills the command.
 fn a_command_ends_with_its_holder(cluster: &Cluster) {
     let script = "trap 'echo told; exit 9' HUP QUIT; echo $$; while :; do sleep 0.1; done";
     let start = |name: &str| {
-        // Who runs the tests may ignore signals, as `nohup` does, and then all that they start would.
+        // The test runner may ignore signals, as `nohup` does, and its children would inherit that.
         let before = ["env", "--default-signal"].map(str::to_owned);
         let args = ["lock", name, "--", "bash", "-c", script];
         let mut command = process::command_behind(&before, &args);
         command.env("CAUCUS_ENDPOINTS", cluster.endpoints());
-        // Behind a terminal, if there is one: what is typed there is another matter.
+        // Run in a background process group if there is a terminal. Signals from the keyboard are handled differently.
         command.process_group(0);
         let held = Process::start(command, cluster.dir(), name);
-        wait_until("it runs", LIMIT, || held.stdout().ends_with('\n'));
+        wait_until("the command to start", LIMIT, || {
+            held.stdout().ends_with('\n')
+        });
         held
     };
     for (name, signal) in [("hup", Signal::HUP), ("quit", Signal::QUIT)] {
@@ -207,10 +211,10 @@ fn a_command_ends_with_its_holder(cluster: &Cluster) {
     let command: u32 = held.stdout().trim().parse().expect("a process");
     held.signal(Signal::KILL);
     assert_eq!(held.wait(LIMIT), None);
-    wait_until("the command's end", LIMIT, || !process::is_alive(command));
+    wait_until("the command to exit", LIMIT, || !process::is_alive(command));
 }
 
-/// The command is ended when leadership is lost.
+/// The command is terminated when leadership is lost.
 fn a_command_that_leads(cluster: &Cluster) {
     let args = [
         "elect",
@@ -223,7 +227,9 @@ fn a_command_that_leads(cluster: &Cluster) {
         "echo $CAUCUS_ELECTION_LEASE; exec sleep 600",
     ];
     let mut leads = Process::start(caucus(cluster, &args), cluster.dir(), "elect");
-    wait_until("it leads", LIMIT, || !leads.stdout().is_empty());
+    wait_until("the candidate to be elected", LIMIT, || {
+        !leads.stdout().is_empty()
+    });
     assert_eq!(json(cluster, "elect e --leader")["value"], json!("one"));
     run(cluster, &["lease", "revoke", leads.stdout().trim()]);
     assert_eq!(leads.wait(LIMIT), Some(1), "{}", leads.stderr());
@@ -234,7 +240,8 @@ fn a_command_that_leads(cluster: &Cluster) {
     );
 }
 
-/// A process that dies between the grant and its signal handlers would leave the lock held until its TTL ends.
+/// A process that dies after the grant but before it installs its signal handlers would leave the lock held until the
+/// TTL expires.
 fn signals_are_handled_before_acquiring(cluster: &Cluster) {
     for (command, path) in [("lock", "/v1/locks/s"), ("elect", "/v1/elections/s")] {
         let start = |name| {
@@ -242,7 +249,7 @@ fn signals_are_handled_before_acquiring(cluster: &Cluster) {
             Process::start(command, cluster.dir(), name)
         };
         let await_entries = |count: usize| {
-            wait_until("the length of the queue", LIMIT, || {
+            wait_until("the expected queue length", LIMIT, || {
                 let queue = cluster.client(1).get(path).text();
                 queue.matches("\"lease\"").count() == count
             });
@@ -252,12 +259,16 @@ fn signals_are_handled_before_acquiring(cluster: &Cluster) {
         let mut waiter = start("waiter");
         await_entries(2);
         let status = std::fs::read_to_string(format!("/proc/{}/status", waiter.pid()));
-        let status = status.expect("a running process");
+        let status = status.expect("the process is running");
         let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:"));
         let caught = u64::from_str_radix(caught.expect("a mask").trim(), 16).expect("hexadecimal");
         assert_eq!(caught >> (Signal::TERM.as_raw() - 1) & 1, 1, "{command}");
         waiter.signal(Signal::TERM);
-        assert_eq!(waiter.wait(LIMIT), None, "the signal ends the process");
+        assert_eq!(
+            waiter.wait(LIMIT),
+            None,
+            "the signal terminates the process"
+        );
         await_entries(1);
         holder.signal(Signal::TERM);
         assert_eq!(holder.wait(LIMIT), Some(0), "{}", holder.stderr());
@@ -265,16 +276,18 @@ fn signals_are_handled_before_acquiring(cluster: &Cluster) {
     }
 }
 
-/// A holder that is stopped for longer than its time goes on believing that it holds; where its token is checked it is
-/// refused, and when it wakes it finds out.
+/// A holder that is paused for longer than its TTL still believes that it holds the lock. Its fencing token is
+/// rejected, and it detects the loss when it resumes.
 #[test]
-fn a_holder_that_was_stopped_is_refused() {
+fn paused_lock_holder_is_fenced() {
     let cluster = Cluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     let script = "echo $CAUCUS_LOCK_KEY $CAUCUS_LOCK_TOKEN; exec sleep 600";
     let args = ["lock", "p", "--ttl", "1", "--", "sh", "-c", script];
     let mut stopped = Process::start(caucus(&cluster, &args), cluster.dir(), "stopped");
-    wait_until("it holds", LIMIT, || !stopped.stdout().is_empty());
+    wait_until("the lock to be acquired", LIMIT, || {
+        !stopped.stdout().is_empty()
+    });
     let said = stopped.stdout();
     let (key, token) = said.trim().split_once(' ').expect("a key and a token");
     let token: u64 = token.parse().expect("a number");
@@ -298,7 +311,7 @@ fn a_holder_that_was_stopped_is_refused() {
     let shown = client.get("/v1/locks/p").json();
     assert_eq!(
         shown["holders"][0]["token"], next["token"],
-        "the next one holds it still"
+        "the next holder still holds the lock"
     );
 }
 
@@ -317,9 +330,9 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
     runtime.block_on(work)
 }
 
-/// The client library goes through nodes that are killed: what is held stays held, a watch misses nothing.
+/// The SDK fails over when nodes are killed: locks and leases stay held, and a watch misses no event.
 #[test]
-fn the_library_goes_on_while_nodes_are_killed() {
+fn sdk_fails_over_while_nodes_are_killed() {
     let mut cluster = Cluster::start(Options::nodes(3));
     block_on(async {
         let client = sdk(&cluster);
@@ -329,14 +342,14 @@ fn the_library_goes_on_while_nodes_are_killed() {
             .owner("test")
             .acquire()
             .await;
-        let lock = lock.expect("the lock");
+        let lock = lock.expect("failed to acquire the lock");
         let leader = client
             .election("boss")
             .ttl(Duration::from_secs(5))
             .value(json!("v"))
             .lead()
             .await;
-        let leader = leader.expect("it leads");
+        let leader = leader.expect("failed to win the election");
         let lease = client.lease(Duration::from_secs(5)).await.expect("a lease");
         let mut watch = client.watch("/sdk/", None);
         let first = tokio::spawn({
@@ -353,7 +366,7 @@ fn the_library_goes_on_while_nodes_are_killed() {
                 }
             }
         });
-        // The first it tells is no later than what was written after it was opened.
+        // The first event is no later than the first write after the watch was opened.
         let mut last = None;
         for node in [1, 2] {
             let (message, ()) = tokio::join!(watch.next(), async { cluster.kill(node) });
@@ -362,7 +375,7 @@ fn the_library_goes_on_while_nodes_are_killed() {
                 cluster.revive(node);
             });
         }
-        first.await.expect("it writes");
+        first.await.expect("the writer task panicked");
         let value = |message: &Value| message["changes"][0]["value"].as_u64().expect("a number");
         let mut seen = value(&last.expect("a change"));
         while seen < 39 {
@@ -371,15 +384,22 @@ fn the_library_goes_on_while_nodes_are_killed() {
             seen = next;
         }
         assert!(lock.lease().is_alive() && leader.lease().is_alive() && lease.is_alive());
-        let found = client.election("boss").leader().await.expect("an answer");
+        let found = client
+            .election("boss")
+            .leader()
+            .await
+            .expect("failed to get the leader");
         assert_eq!(found.expect("a leader")["token"], json!(leader.token()));
-        leader.proclaim(json!("w")).await.expect("it leads");
-        leader.resign().await.expect("it led");
-        lock.release().await.expect("it was held");
-        lease.revoke().await.expect("it lived");
+        leader
+            .proclaim(json!("w"))
+            .await
+            .expect("failed to proclaim");
+        leader.resign().await.expect("failed to resign");
+        lock.release().await.expect("failed to release the lock");
+        lease.revoke().await.expect("failed to revoke the lease");
         guards_find_out(&cluster, &client).await;
     });
-    let gone = wait_for("nobody leads", LIMIT, || {
+    let gone = wait_for("the election to have no leader", LIMIT, || {
         let answer = cluster
             .client(1)
             .request("GET", "/v1/elections/boss/leader", &[], b"")
@@ -389,13 +409,17 @@ fn the_library_goes_on_while_nodes_are_killed() {
     assert_eq!(gone.problem_code(), "no_leader");
 }
 
-/// Somebody else ends what is held: the guard says so.
+/// A guard reports the loss when another client revokes its lock or lease.
 async fn guards_find_out(cluster: &Cluster, client: &Client) {
-    let lost = client.lock("taken").acquire().await.expect("the lock");
+    let lost = client
+        .lock("taken")
+        .acquire()
+        .await
+        .expect("failed to acquire the lock");
     let target = format!("/v1/locks/taken/holders/{}", encoded(lost.lease().id()));
     let taken = cluster.client(3).delete(&target);
     assert_eq!(taken.status, 204);
-    let refused = lost.release().await.expect_err("it is lost");
+    let refused = lost.release().await.expect_err("the lock was lost");
     assert_eq!(refused.code(), Some("not_held"));
     let brief = client.lease(Duration::from_secs(1)).await.expect("a lease");
     let target = format!("/v1/leases/{}", brief.id());

@@ -1,7 +1,8 @@
-//! One node of three has files that are not as it wrote them. It refuses to start, or it heals; it serves nothing that is
-//! wrong, and the others have all that was acknowledged.
+//! One node of three has corrupt files. The node either refuses to start or recovers. It never serves wrong data, and
+//! the other nodes retain every acknowledged write.
 //!
-//! The engine alone is put to the same test in `shard/engine/tests/crash_recovery`, the logs in `shard/raft/src/tests/damage.rs`.
+//! `shard/engine/tests/crash_recovery` tests the same for the engine alone, and `shard/raft/src/tests/damage.rs` for
+//! the Raft logs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,14 +15,15 @@ use caucus_tests::wait::{Stopwatch, wait_for, wait_until};
 use caucus_tests::{Cluster, Options, kv};
 use serde_json::json;
 
-/// The node with the damaged files. The others are a majority.
+/// The node with the corrupt files. The other nodes form a quorum.
 const VICTIM: u32 = 3;
 const WRITERS: usize = 6;
 const LIMIT: Duration = Duration::from_secs(90);
-/// Marks are written once a second, if there is anything to write.
+/// The time without a change after which the sync markers count as current. They are written once per second, if there
+/// is anything to write.
 const QUIET: Duration = Duration::from_secs(3);
 
-/// A change of a file.
+/// A way to corrupt a file.
 #[derive(Debug, Clone, Copy)]
 enum Damage {
     Flip,
@@ -32,7 +34,8 @@ enum Damage {
 
 use Damage::{Cut, Flip, Remove, Zero};
 
-/// A file by the end or the begin of its name. Those that a node refuses come first: they need no new cluster.
+/// The corruptions to test, each with a file name prefix or suffix. Those that make the node refuse to start come
+/// first, because they do not require a new cluster.
 const DAMAGES: [(&str, Damage); 12] = [
     ("MANIFEST-0", Flip),
     ("MANIFEST-0", Cut),
@@ -48,13 +51,13 @@ const DAMAGES: [(&str, Damage); 12] = [
     (".log", Cut),
 ];
 
-/// The newest file of that kind.
+/// Returns a non-empty file of this kind: the newest one if `kind` is a suffix.
 fn file(node: &Path, kind: &str) -> PathBuf {
     let directories = [node.to_owned(), node.join("store"), node.join("store/db")];
     let entries = directories
         .iter()
-        .flat_map(|directory| fs::read_dir(directory).expect("it is there"));
-    let paths = entries.map(|entry| entry.expect("an entry").path());
+        .flat_map(|directory| fs::read_dir(directory).expect("the directory exists"));
+    let paths = entries.map(|entry| entry.expect("failed to read a directory entry").path());
     let is_kind = |path: &PathBuf| {
         let name = path.file_name().expect("a name").to_string_lossy();
         let is_full = fs::metadata(path).is_ok_and(|found| found.len() > 0);
@@ -66,7 +69,7 @@ fn file(node: &Path, kind: &str) -> PathBuf {
             }
     };
     let found = paths.filter(is_kind);
-    // RocksDB has an IDENTITY of its own, further down, that says nothing.
+    // Skip RocksDB's own IDENTITY file in a subdirectory, which is irrelevant.
     let found = match kind.starts_with('.') {
         true => found.max(),
         false => found.min(),
@@ -75,7 +78,7 @@ fn file(node: &Path, kind: &str) -> PathBuf {
 }
 
 fn hurt(path: &Path, damage: Damage) {
-    let mut bytes = fs::read(path).expect("it is there");
+    let mut bytes = fs::read(path).expect("failed to read the file");
     let middle = bytes.len() / 2;
     match damage {
         Flip => bytes[middle] ^= 0x10,
@@ -84,24 +87,24 @@ fn hurt(path: &Path, damage: Damage) {
             bytes[middle..end].fill(0);
         }
         Cut => bytes.truncate(middle),
-        Remove => return fs::remove_file(path).expect("it is there"),
+        Remove => return fs::remove_file(path).expect("failed to remove the file"),
     }
-    fs::write(path, bytes).expect("it is ours");
+    fs::write(path, bytes).expect("failed to write the file");
 }
 
 fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("it is ours");
-    for entry in fs::read_dir(from).expect("it is there") {
-        let path = entry.expect("an entry").path();
+    fs::create_dir_all(to).expect("failed to create the directory");
+    for entry in fs::read_dir(from).expect("the directory exists") {
+        let path = entry.expect("failed to read a directory entry").path();
         let target = to.join(path.file_name().expect("a name"));
         match path.is_dir() {
             true => copy(&path, &target),
-            false => _ = fs::copy(&path, &target).expect("it can be copied"),
+            false => _ = fs::copy(&path, &target).expect("failed to copy the file"),
         }
     }
 }
 
-/// Until all that was acknowledged is in the synced marks.
+/// Waits until the sync markers cover every acknowledged write.
 fn await_marks(cluster: &Cluster) {
     let written = || {
         let marks = cluster
@@ -111,7 +114,7 @@ fn await_marks(cluster: &Cluster) {
         modified.collect::<Vec<_>>()
     };
     let (mut last, mut since) = (written(), Stopwatch::start());
-    wait_until("the marks to be still", LIMIT, || {
+    wait_until("the sync markers to stop changing", LIMIT, || {
         let now = written();
         if now != last || now.contains(&None) {
             (last, since) = (now, Stopwatch::start());
@@ -120,11 +123,11 @@ fn await_marks(cluster: &Cluster) {
     });
 }
 
-/// Whether the node serves; else it has ended.
+/// Restarts a node. Returns true if the node serves requests and false if it exits.
 fn serves(cluster: &mut Cluster, node: u32) -> bool {
     let mut client = cluster.client(node);
     let process = cluster.try_revive(node);
-    wait_for("a node to serve or to refuse", LIMIT, || {
+    wait_for("the node to serve requests or exit", LIMIT, || {
         if let Some(status) = process.ended() {
             assert!(!status.success(), "{}", process.stderr());
             eprintln!(
@@ -148,7 +151,7 @@ fn check(cluster: &Cluster, nodes: impl Iterator<Item = u32>, ledgers: &[Ledger]
     }
 }
 
-/// A cluster with data in tables and in write-ahead logs, and what it owes.
+/// Returns a cluster with data in both SST files and WALs, and the ledgers of its acknowledged writes.
 fn prepared() -> (Cluster, Vec<Ledger>) {
     let cluster = Cluster::start(Options::nodes(3));
     let load = Load::start(&cluster, WRITERS);
@@ -156,14 +159,14 @@ fn prepared() -> (Cluster, Vec<Ledger>) {
     let answer = cluster
         .client(VICTIM)
         .request("POST", "/v3/maintenance/defragment", &[], b"{}");
-    assert_eq!(answer.expect("the node answers").status, 200);
+    assert_eq!(answer.expect("the node responds").status, 200);
     load.await_progress(20, LIMIT);
     let ledgers = load.finish();
     await_marks(&cluster);
     (cluster, ledgers)
 }
 
-/// Whether the victim refuses to start; then its files are as they were.
+/// Corrupts a file and returns whether the victim refuses to start. If it refuses, its original files are restored.
 fn refuses(cluster: &mut Cluster, ledgers: &[Ledger], kind: &str, damage: Damage) -> bool {
     let what = format!("{damage:?} of {kind}");
     let (directory, saved) = (cluster.node_dir(VICTIM), cluster.dir().join("saved"));
@@ -173,11 +176,15 @@ fn refuses(cluster: &mut Cluster, ledgers: &[Ledger], kind: &str, damage: Damage
     let is_served = serves(cluster, VICTIM);
     eprintln!(
         "{what}: {}",
-        if is_served { "it serves" } else { "it refuses" }
+        if is_served {
+            "the node serves requests"
+        } else {
+            "the node refuses to start"
+        }
     );
     if is_served && kind == ".log" {
         let said = || fs::read_to_string(cluster.dir().join(format!("node-{VICTIM}.err")));
-        wait_until("a replica to be in doubt", LIMIT, || {
+        wait_until("a replica to be quarantined", LIMIT, || {
             said().is_ok_and(|said| said.contains("is in doubt"))
         });
     }
@@ -185,9 +192,9 @@ fn refuses(cluster: &mut Cluster, ledgers: &[Ledger], kind: &str, damage: Damage
     check(cluster, last, ledgers, &what);
     kv::put(&mut cluster.client(1), "/damage/a/last", &json!(what));
     if !is_served {
-        // It has done nothing since, so its old files are no past that others have seen it leave.
-        fs::remove_dir_all(&directory).expect("it is ours");
-        fs::rename(&saved, &directory).expect("it is ours");
+        // The node has not run since the copy, so restoring the files rolls back no state that other nodes have seen.
+        fs::remove_dir_all(&directory).expect("failed to remove the corrupt directory");
+        fs::rename(&saved, &directory).expect("failed to restore the directory");
         cluster.revive(VICTIM);
         await_marks(cluster);
     }
@@ -195,20 +202,21 @@ fn refuses(cluster: &mut Cluster, ledgers: &[Ledger], kind: &str, damage: Damage
 }
 
 #[test]
-fn a_node_with_damaged_files_serves_nothing_wrong() {
+fn node_with_corrupt_files_serves_no_wrong_data() {
     let mut running = None;
     let mut refused = 0;
     for (kind, damage) in DAMAGES {
         let (cluster, ledgers) = running.get_or_insert_with(prepared);
         match refuses(cluster, ledgers, kind, damage) {
             true => refused += 1,
-            // Replicas in doubt stay down, and nobody may take what is left of them for whole: a new one.
+            // Quarantined replicas stay down, and their remaining data must not be treated as complete, so start a new
+            // cluster.
             false => running = None,
         }
     }
     assert!(
         refused >= 7,
-        "manifests and files that are read at once: {refused}"
+        "too few corruptions of manifests and startup files were rejected: {refused}"
     );
 }
 
@@ -220,7 +228,7 @@ fn a_corrupt_table_is_reported_until_its_node_is_replaced() {
     let lead_on_victim =
         || run_at(&endpoint, &format!("group transfer-leader 1 --to {VICTIM}")).code == Some(0);
     let key = |number: u64| format!("/cold/{number:02}");
-    wait_until("the victim to lead", LIMIT, lead_on_victim);
+    wait_until("the victim to become leader", LIMIT, lead_on_victim);
     for number in 0..20 {
         kv::put(&mut client, &key(number), &json!(incompressible(number)));
     }
@@ -232,20 +240,20 @@ fn a_corrupt_table_is_reported_until_its_node_is_replaced() {
     let table = corrupt_value(&cluster.node_dir(VICTIM), &incompressible(10));
     let cause = format!("{table}: block checksum mismatch");
 
-    // No request reads the block, and a restart does not hide the finding.
+    // Verification finds the block although no request reads it, and the finding survives a restart.
     assert!(serves(&mut cluster, VICTIM));
-    wait_until("the verification to find it", LIMIT, || {
+    wait_until("verification to find the corruption", LIMIT, || {
         cluster.said(VICTIM).contains(&cause)
     });
     let record = cluster.node_dir(VICTIM).join("store/CORRUPTION");
-    wait_until("the record", LIMIT, || record.exists());
+    wait_until("the corruption record", LIMIT, || record.exists());
     cluster.kill(VICTIM);
     assert!(serves(&mut cluster, VICTIM));
     assert!(cluster.said(VICTIM).contains(&cause));
 
-    // The replica that reads the block stops with that cause, and another one serves the read.
+    // The replica that reads the block stops with that cause, and another replica serves the read.
     wait_until("the replica to stop", LIMIT, || {
-        // An election that the restart has started can take the leadership away again.
+        // An election triggered by the restart can move the leadership away again.
         lead_on_victim();
         client.get(&kv::path(&key(10)));
         let shown = client.get(&format!("/v1/nodes/{VICTIM}")).text();
@@ -253,7 +261,7 @@ fn a_corrupt_table_is_reported_until_its_node_is_replaced() {
     });
 
     let joined = cluster.join();
-    wait_until("the format level", LIMIT, || {
+    wait_until("the format level upgrade", LIMIT, || {
         run_at(&endpoint, "cluster upgrade").code == Some(0)
     });
     run_at(
@@ -261,15 +269,15 @@ fn a_corrupt_table_is_reported_until_its_node_is_replaced() {
         &format!("node replace {VICTIM} --with {joined} --wait"),
     )
     .succeeds();
-    // A stopped replica gets several heartbeats a second, and none of them is an error in the log.
+    // A stopped replica receives several heartbeats per second, and none of them is logged as an error.
     let log = cluster.said(VICTIM);
     assert!(log.matches("openraft").count() <= 4, "{log}");
     cluster.kill(VICTIM);
-    wait_until("the new node to lead", LIMIT, || {
+    wait_until("the new node to become leader", LIMIT, || {
         run_at(&endpoint, &format!("group transfer-leader 1 --to {joined}")).code == Some(0)
     });
     for number in 0..20 {
-        let found = kv::get(&mut client, &key(number)).expect("it was acknowledged");
+        let found = kv::get(&mut client, &key(number)).expect("the acknowledged write exists");
         assert_eq!(found["value"], incompressible(number));
     }
 }

@@ -1,4 +1,4 @@
-//! `caucus doctor`: it finds nothing where nothing is wrong, and else what is, with what to do about it.
+//! `caucus doctor` reports no problem on a healthy cluster. Otherwise it reports each problem with a remedy.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use caucus_tests::wait::{LIMIT, wait_for, wait_until};
 use caucus_tests::{Cluster, Options, ports, say_skipped};
 use serde_json::Value;
 
-/// What it says as JSON, whatever it has found.
+/// Parses the JSON report and checks that the exit code matches its status.
 fn answer(finished: &Finished) -> Value {
     let answer: Value = serde_json::from_str(&finished.stdout).expect("JSON");
     let is_well = answer["status"] == "ok";
@@ -20,7 +20,7 @@ fn findings(answer: &Value) -> &Vec<Value> {
     answer["findings"].as_array().expect("findings")
 }
 
-/// Looks until there is a finding of which all these words are said.
+/// Runs the doctor until it reports a finding that contains all of `words`.
 fn finds(endpoints: &str, what: &str, severity: &str, words: &[&str]) {
     wait_until(&format!("{what} {words:?}"), LIMIT, || {
         let answer = answer(&run_at(endpoints, "doctor --watch 1 -o json"));
@@ -34,11 +34,11 @@ fn finds(endpoints: &str, what: &str, severity: &str, words: &[&str]) {
 }
 
 #[test]
-fn a_cluster_is_well_until_something_is_wrong() {
+fn doctor_reports_ok_until_a_fault_occurs() {
     let mut cluster = Cluster::start(Options::nodes(3).set("cluster.groups=6"));
     let endpoints = cluster.endpoints();
-    // What a start leaves behind takes some seconds.
-    let well = wait_for("a cluster that is well", LIMIT, || {
+    // Transient findings from startup take a few seconds to clear.
+    let well = wait_for("a healthy cluster", LIMIT, || {
         let finished = run_at(&endpoints, "doctor --watch 1 -o json");
         let answer = answer(&finished);
         (answer["status"] == "ok").then_some(answer)
@@ -55,7 +55,7 @@ fn a_cluster_is_well_until_something_is_wrong() {
         let found = findings(&well)
             .iter()
             .any(|finding| finding["what"] == what);
-        assert!(found, "nothing about {what}: {well}");
+        assert!(found, "no finding about {what}: {well}");
     }
     beside_a_node(&cluster.node_dir(1));
 
@@ -72,23 +72,25 @@ fn a_cluster_is_well_until_something_is_wrong() {
     finds(&endpoints, "cluster", "critical", &["logs"]);
 }
 
-/// With a node's configuration it finds the node, and measures its disk.
+/// Given a node's configuration, the doctor finds the node and measures its disk.
 fn beside_a_node(dir: &Path) {
     let config = dir.join("caucus.toml");
-    let config = config.to_str().expect("a plain path");
+    let config = config.to_str().expect("the path is valid UTF-8");
     let answer = answer(&run(&[
         "doctor", "--config", config, "--watch", "1", "-o", "json",
     ]));
     for what in ["cluster", "disk here", "disk space here", "open files here"] {
         let mut findings = findings(&answer).iter();
         let found = findings.find(|finding| finding["what"] == what);
-        let found = found.unwrap_or_else(|| panic!("nothing about {what}: {answer}"));
+        let found = found.unwrap_or_else(|| panic!("no finding about {what}: {answer}"));
         assert!(
             what != "cluster" || found["severity"] != "critical",
             "{found}"
         );
     }
-    let left = std::fs::read_dir(dir).expect("it is there").flatten();
+    let left = std::fs::read_dir(dir)
+        .expect("the directory exists")
+        .flatten();
     let left: Vec<_> = left.map(|file| file.file_name()).collect();
     let of_doctor = |name: &std::ffi::OsString| name.to_string_lossy().contains("doctor");
     assert!(!left.iter().any(of_doctor), "{left:?}");
@@ -97,9 +99,9 @@ fn beside_a_node(dir: &Path) {
 }
 
 #[test]
-fn a_wrong_clock_is_found() {
+fn doctor_detects_clock_skew() {
     if libfaketime().is_none() {
-        say_skipped("there is no libfaketime");
+        say_skipped("libfaketime is not installed");
         return;
     }
     let mut servers = Servers::start(3, "");
@@ -110,7 +112,7 @@ fn a_wrong_clock_is_found() {
 }
 
 #[test]
-fn what_it_cannot_look_at_is_named() {
+fn doctor_reports_invalid_arguments_and_unreachable_endpoints() {
     run("doctor --data-dir /nowhere/at/all").fails(2, &["/nowhere/at/all"]);
     run("doctor --endpoints ftp://x").fails(2, &["--endpoints"]);
     run("doctor --watch 0").says(2, &["--watch"]);

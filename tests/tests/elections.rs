@@ -1,4 +1,4 @@
-//! Elections through the front door, by real processes that are killed.
+//! End-to-end tests of elections over HTTP, including node failures.
 
 use caucus_tests::http::Client;
 use caucus_tests::json::{assert_fields, count};
@@ -13,7 +13,7 @@ const PROCLAIM: &str = "/v1/elections/boss/proclaim";
 const RESIGN: &str = "/v1/elections/boss/resign";
 
 #[test]
-fn the_first_candidate_leads() {
+fn first_candidate_becomes_leader() {
     let cluster = Cluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     let mut seen = Messages::open(&cluster.address(3), OBSERVE);
@@ -43,9 +43,15 @@ fn the_first_candidate_leads() {
         &leader,
         &json!({"value": "one, still", "token": first["token"]}),
     );
-    assert!(second.try_recv().is_err(), "it waits");
+    assert!(
+        second.try_recv().is_err(),
+        "the second candidate is still waiting"
+    );
     assert_eq!(client.post(RESIGN, &first).done()["resigned"], json!(true));
-    let second = second.recv_timeout(LIMIT).expect("the second").done();
+    let second = second
+        .recv_timeout(LIMIT)
+        .expect("the second candidate is elected")
+        .done();
     assert!(second["token"].as_u64() > first["token"].as_u64());
     assert_eq!(seen.expect_next()["value"], json!({"n": 2}));
     assert_eq!(
@@ -61,7 +67,7 @@ fn the_first_candidate_leads() {
     bad_input(&mut client);
 }
 
-/// Without a sign of life.
+/// Leadership expires without keepalives.
 fn its_time_is_over(client: &mut Client, seen: &mut Messages) {
     let brief = client
         .post(CAMPAIGN, &json!({"ttl": 1, "value": "brief"}))
@@ -84,7 +90,7 @@ fn bad_input(client: &mut Client) {
     assert_eq!(none.problem_code(), "lease_not_found");
 }
 
-/// While nodes are killed the tokens of leaders rise, and whoever observes sees each leader in that order.
+/// Leader tokens increase while nodes are killed, and an observer sees every leader in that order.
 #[test]
 fn leaders_follow_each_other_while_nodes_are_killed() {
     let mut cluster = Cluster::start(Options::nodes(3));
@@ -96,13 +102,16 @@ fn leaders_follow_each_other_while_nodes_are_killed() {
             .client(3)
             .post_beside(CAMPAIGN, json!({"ttl": 30, "wait": 60}));
         cluster.kill(node);
-        let elected = answers.recv_timeout(LIMIT).expect("an answer").done();
+        let elected = answers
+            .recv_timeout(LIMIT)
+            .expect("the campaign returns")
+            .done();
         let next = elected["token"].as_u64().expect("a token");
         assert!(next > token, "{next} after {token}");
         token = next;
         tokens.push(next);
         let mut client = cluster.client(3);
-        wait_for("it resigns", LIMIT, || {
+        wait_for("the leader to resign", LIMIT, || {
             let resigned = client.post(RESIGN, &elected);
             (!resigned.is_retryable()).then_some(())
         });

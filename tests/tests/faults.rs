@@ -1,4 +1,4 @@
-//! Nodes that die.
+//! Node crashes under load.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Disks that are full: writes are refused, all else goes on, and nothing has to be repaired afterwards.
+//! Full disks: writes are rejected, all other requests succeed, and no repair is needed afterwards.
 
 use std::io::Write;
 use std::time::Duration;
@@ -10,22 +10,24 @@ use serde_json::json;
 
 const LIMIT: Duration = Duration::from_secs(60);
 const DISK: &str = "24m";
-/// Something that is no data of ours, and can go.
+/// The size of a ballast file, which the test deletes to free space.
 const BALLAST_BYTES: usize = 6 << 20;
 const BLOCK_BYTES: usize = 64 << 10;
-/// Enough to have some on each node.
+/// The number of directories, enough to place some on every node.
 const DIRECTORIES: u64 = 8;
 
 #[test]
-fn a_full_disk_refuses_writes_and_serves_the_rest() {
+fn full_disk_rejects_writes_and_serves_other_requests() {
     let mut cluster = Cluster::prepare(Options::nodes(3));
     if let Err(error) = cluster.mount_disks(&[1, 2, 3], DISK) {
-        return say_skipped(&format!("no small disks on this machine: {error}"));
+        return say_skipped(&format!(
+            "cannot mount small disks on this machine: {error}"
+        ));
     }
     let ballast = |node| cluster.node_dir(node).join("ballast");
     let ballast: Vec<_> = cluster.nodes().map(ballast).collect();
     for file in &ballast {
-        std::fs::write(file, vec![1; BALLAST_BYTES]).expect("it is empty");
+        std::fs::write(file, vec![1; BALLAST_BYTES]).expect("failed to write the ballast file");
     }
     cluster.up();
     let mut client = cluster.client(1);
@@ -35,9 +37,9 @@ fn a_full_disk_refuses_writes_and_serves_the_rest() {
     assert!(written > 10, "full after {written} writes");
     check(&cluster, written);
 
-    // Room from outside.
+    // Free space externally, by deleting the ballast.
     for file in ballast {
-        std::fs::remove_file(file).expect("nobody else uses it");
+        std::fs::remove_file(file).expect("failed to remove the ballast file");
     }
     let refused = written;
     let goes_on = await_room(&mut client, refused);
@@ -45,12 +47,12 @@ fn a_full_disk_refuses_writes_and_serves_the_rest() {
     assert!(written > goes_on + 10, "full after {written} writes");
     check(&cluster, written);
 
-    // A start needs no room, and finds everything.
+    // A restart needs no free space and recovers all data.
     cluster.down();
     cluster.up();
     check(&cluster, written);
 
-    // Room from inside.
+    // Free space internally, by deleting keys.
     let mut client = cluster.client(2);
     for number in 0..written {
         let target = kv::path(&filler(number));
@@ -66,18 +68,19 @@ fn a_full_disk_refuses_writes_and_serves_the_rest() {
     let last = await_room(&mut client, written) - 1;
     for node in cluster.nodes() {
         let found = kv::get(&mut cluster.client(node), &filler(last));
-        assert_eq!(found.expect("it was written")["value"], block(last));
+        assert_eq!(found.expect("the written key exists")["value"], block(last));
     }
 }
 
-/// Every node reads what was acknowledged, and what was refused isn't there.
+/// Asserts that every node returns the acknowledged writes and not the rejected one.
 fn check(cluster: &Cluster, written: u64) {
     for node in cluster.nodes() {
         let mut client = cluster.client(node);
-        let kept = kv::get(&mut client, "/kept/a").expect("reads go on");
+        let kept = kv::get(&mut client, "/kept/a").expect("reads still succeed");
         assert_eq!(kept["value"], "here before");
         for number in [0, written / 2, written - 1] {
-            let found = kv::get(&mut client, &filler(number)).expect("it was acknowledged");
+            let found =
+                kv::get(&mut client, &filler(number)).expect("the acknowledged write exists");
             assert_eq!(found["value"], block(number), "node {node}");
         }
         assert_eq!(kv::get(&mut client, &filler(written)), None);
@@ -85,7 +88,8 @@ fn check(cluster: &Cluster, written: u64) {
     }
 }
 
-/// Writes from a number on until the cluster says that it is full; returns the number that it refused.
+/// Writes keys, starting at number `from`, until the cluster reports that it is full. Returns the number of the
+/// rejected key.
 fn fill(client: &mut Client, from: u64) -> u64 {
     for number in from..from + 2000 {
         let answer = settled(|| put(client, number));
@@ -102,11 +106,11 @@ fn fill(client: &mut Client, from: u64) -> u64 {
     panic!("2000 writes of 64 KiB fit on {DISK}");
 }
 
-/// Waits until writes of all directories go on: each node finds its own disk to have room. Returns the
-/// number behind them.
+/// Waits until writes succeed in all directories, because each node detects free space on its own disk separately.
+/// Returns the next unused key number.
 fn await_room(client: &mut Client, from: u64) -> u64 {
     for number in from..from + DIRECTORIES {
-        wait_until("writes to go on", LIMIT, || {
+        wait_until("writes to resume", LIMIT, || {
             put(client, number).is_ok_and(|answer| [200, 201].contains(&answer.status))
         });
     }
@@ -117,10 +121,10 @@ fn put(client: &mut Client, number: u64) -> std::io::Result<Answer> {
     kv::put_once(client, &filler(number), &block(number), &[])
 }
 
-/// Asks until the answer is more than "later". A write whose outcome was unknown is just sent again.
+/// Retries until the response is final or reports a full disk. A write with an unknown outcome is simply resent.
 fn settled(mut ask: impl FnMut() -> std::io::Result<Answer>) -> Answer {
-    wait_for("an answer", LIMIT, || {
-        let answer = ask().expect("the node lives");
+    wait_for("a final response", LIMIT, || {
+        let answer = ask().expect("the node responds");
         (answer.status == 507 || !answer.is_retryable()).then_some(answer)
     })
 }
@@ -129,12 +133,12 @@ fn filler(number: u64) -> String {
     format!("/filler/{}/{number}", number % DIRECTORIES)
 }
 
-/// 64 KiB that don't compress to nothing.
+/// Returns 64 KiB of poorly compressible text.
 fn block(number: u64) -> serde_json::Value {
     let mut state = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut text = String::with_capacity(BLOCK_BYTES);
     while text.len() < BLOCK_BYTES {
-        // xorshift64: any sequence without repetition will do.
+        // xorshift64. Any non-repeating sequence would work.
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;
@@ -151,22 +155,22 @@ fn leave_free(cluster: &Cluster, node: u32, free_bytes: u64) {
         .create(true)
         .append(true)
         .open(directory.join("ballast"));
-    let mut ballast = ballast.expect("it is mounted");
-    // In small steps, because the node may write at the same time.
+    let mut ballast = ballast.expect("failed to open the ballast file");
+    // Grow the file in small steps, because the node may write concurrently.
     while rustix::fs::statvfs(&directory)
         .is_ok_and(|disk| disk.f_bavail * disk.f_frsize > free_bytes)
     {
         ballast
             .write_all(&[1; BLOCK_BYTES])
-            .expect("there is room for it");
+            .expect("failed to grow the ballast file");
     }
 }
 
 fn remove_ballast(cluster: &Cluster, node: u32) {
-    std::fs::remove_file(cluster.node_dir(node).join("ballast")).expect("it was written");
+    std::fs::remove_file(cluster.node_dir(node).join("ballast")).expect("the ballast file exists");
 }
 
-/// A series of a node's metrics that has no labels.
+/// Returns the value of an unlabelled metric of a node.
 fn metric(cluster: &Cluster, node: u32, name: &str) -> Option<f64> {
     let page = cluster.client(node).get("/metrics").text();
     let mut lines = page.lines();
@@ -181,7 +185,7 @@ fn await_metric(cluster: &Cluster, node: u32, name: &str, value: f64) {
     );
 }
 
-/// Writes that must all succeed. A busy machine may delay one, but `no_space` fails the test.
+/// Writes keys that must all succeed. A busy machine may delay a write, but `no_space` fails the test.
 fn put_all(client: &mut Client, numbers: std::ops::Range<u64>) {
     for number in numbers {
         let answer = settled(|| put(client, number));
@@ -190,12 +194,14 @@ fn put_all(client: &mut Client, numbers: std::ops::Range<u64>) {
 }
 
 #[test]
-fn one_full_disk_of_three_fails_no_write() {
+fn writes_succeed_with_one_full_disk_of_three() {
     const MIB: u64 = 1 << 20;
     let mut cluster = Cluster::prepare(Options::nodes(3).set("cluster.groups=2"));
-    // The reserve is 32 MiB, and a disk is full below a quarter of it.
+    // The reserve is 32 MiB, and a disk counts as full below a quarter of the reserve.
     if let Err(error) = cluster.mount_disks(&[1, 2, 3], "128m") {
-        return say_skipped(&format!("no small disks on this machine: {error}"));
+        return say_skipped(&format!(
+            "cannot mount small disks on this machine: {error}"
+        ));
     }
     cluster.up();
     let leads_placement =
@@ -205,7 +211,7 @@ fn one_full_disk_of_three_fails_no_write() {
     });
     let (second, healthy) = (full % 3 + 1, (full + 1) % 3 + 1);
     let mut client = cluster.client(healthy);
-    wait_until("a data group to be led there too", LIMIT, || {
+    wait_until("the same node to lead a data group", LIMIT, || {
         let moved = client.post("/v1/groups/1/transfer-leader", &json!({ "to": full }));
         moved.status == 200
     });
@@ -214,7 +220,7 @@ fn one_full_disk_of_three_fails_no_write() {
     put_all(&mut client, 0..2 * DIRECTORIES);
     await_metric(&cluster, full, "caucus_raft_led_groups", 0.0);
 
-    // These writes would fill the rest of the disk, and end the node, if it received them.
+    // If the node received these writes, they would fill the rest of its disk and stop the node.
     wait_until("replication to pause", LIMIT, || {
         // A flush may free space in between.
         leave_free(&cluster, full, 5 * MIB);
@@ -234,7 +240,7 @@ fn one_full_disk_of_three_fails_no_write() {
     );
     assert_eq!(metric(&cluster, full, "caucus_raft_led_groups"), Some(0.0));
 
-    // The node catches up by itself: with the second disk short, writes need it.
+    // The node catches up automatically. With the second disk low on space, writes depend on it.
     remove_ballast(&cluster, full);
     leave_free(&cluster, second, 5 * MIB);
     await_metric(&cluster, second, "caucus_raft_led_groups", 0.0);
@@ -251,17 +257,19 @@ fn one_full_disk_of_three_fails_no_write() {
 }
 
 #[test]
-fn replicas_restart_by_themselves_after_a_failed_flush() {
+fn replicas_restart_automatically_after_a_failed_flush() {
     let mut cluster = Cluster::prepare(Options::nodes(1).set("cluster.groups=1"));
     if let Err(error) = cluster.mount_disks(&[1], "128m") {
-        return say_skipped(&format!("no small disks on this machine: {error}"));
+        return say_skipped(&format!(
+            "cannot mount small disks on this machine: {error}"
+        ));
     }
     cluster.up();
     let mut client = cluster.client(1);
     let revision = kv::put(&mut client, "/kept/a", &json!("here before"))["revision"].clone();
 
-    // The table that a flush writes no longer fits, and RocksDB then rejects every write. The first flush may still
-    // succeed, with the space that the write-ahead log had preallocated.
+    // The SST file that a flush writes no longer fits, and RocksDB then rejects every write. The first flush may still
+    // succeed by using the space that the WAL had preallocated.
     wait_until("a flush to fail", LIMIT, || {
         await_room(&mut client, 0);
         put_all(&mut client, DIRECTORIES..16);
@@ -272,7 +280,7 @@ fn replicas_restart_by_themselves_after_a_failed_flush() {
         }
         has_failed
     });
-    // A full disk admits both requests: one writes to the data group, the other to the placement group.
+    // Both requests are admitted despite the full disk. One writes to the data group, the other to the placement group.
     client.post("/v1/compact?timeout=2", &json!({ "revision": revision }));
     client.post("/v1/rebalance/pause?timeout=2", &json!({}));
     await_metric(&cluster, 1, "caucus_raft_stopped_replicas", 2.0);

@@ -1,4 +1,4 @@
-//! Requests that clients name: the same name and the same request are executed once.
+//! Idempotency keys: a request that is repeated with the same key is executed once.
 
 use caucus_tests::http::{Answer, Client};
 use caucus_tests::json::count;
@@ -13,7 +13,7 @@ fn named(client: &mut Client, what: (&str, &str), name: &str, body: &[u8]) -> An
     let (method, target) = what;
     client
         .request(method, target, &headers, body)
-        .expect("an answer")
+        .expect("the node responds")
 }
 
 #[test]
@@ -43,7 +43,7 @@ fn a_name_is_executed_once() {
         .collect();
     assert!(first.iter().all(|answer| answer.status < 300));
     assert_eq!(first[1].json()["value"], json!(13));
-    // Others changed them meanwhile; one node fails; and it is another router that is asked.
+    // Before the retries, another write changes the data and a node fails. The retries go to a different router.
     kv::put(&mut client, "/count/a", &json!(100));
     cluster.kill(1);
     let mut other = cluster.client(2);
@@ -64,13 +64,13 @@ fn a_name_is_executed_once() {
         kv::get(&mut other, "/count/a").expect("a record")["value"],
         json!(100)
     );
-    // The same name on another key is another request.
+    // The same idempotency key on a different key is a different request.
     let (what, name) = (("PUT", &*kv::path("/count/z")), requests[0].1);
     assert_eq!(named(&mut other, what, name, b"1").status, 201);
 }
 
 #[test]
-fn names_that_are_none_and_places_without_them() {
+fn invalid_and_unsupported_idempotency_keys_are_rejected() {
     let cluster = Cluster::start(Options::nodes(1));
     let mut client = cluster.client(1);
     let long = "n".repeat(256);
@@ -84,7 +84,7 @@ fn names_that_are_none_and_places_without_them() {
 }
 
 #[test]
-fn a_key_changes_in_place_and_its_history_is_told() {
+fn increment_and_append_appear_in_the_key_history() {
     let cluster = Cluster::start(Options::nodes(1));
     let mut client = cluster.client(1);
     let path = kv::path("/count/visits");
@@ -92,7 +92,7 @@ fn a_key_changes_in_place_and_its_history_is_told() {
         let headers = [("content-type", "application/json")];
         client
             .request(method, target, &headers, body)
-            .expect("an answer")
+            .expect("the node responds")
     };
     let increment = format!("{path}/increment");
     assert_eq!(send("POST", &increment, b"").json()["value"], json!(1));
@@ -116,7 +116,9 @@ fn a_key_changes_in_place_and_its_history_is_told() {
     let changes = history["changes"].as_array().expect("changes").clone();
     assert_eq!(changes[1]["deleted"], json!(true), "{history}");
     assert_eq!(changes[2]["value"], json!(-4), "{history}");
-    let below = history["below"].as_u64().expect("there are more");
+    let below = history["below"]
+        .as_u64()
+        .expect("the history has another page");
     let rest = send("GET", &format!("{path}/history?below={below}"), b"").json();
     assert_eq!(rest["changes"][0]["value"], json!(1), "{rest}");
     assert_eq!(count(&rest["changes"]), 1);

@@ -1,5 +1,5 @@
-//! Text that somebody wrote is kept and shown as it is, whichever way it came in; what can't be kept is refused by
-//! name.
+//! Values are stored and returned verbatim through every HTTP endpoint. A value that cannot be preserved is rejected
+//! with an error that states the cause.
 
 use caucus_tests::http::{Answer, Client};
 use caucus_tests::stream::Stream;
@@ -7,14 +7,15 @@ use caucus_tests::wait::LIMIT;
 use caucus_tests::{Cluster, Options, kv};
 use serde_json::{Value, json};
 
-/// As an editor on Windows indents it, with what readers like to change: 1.10 isn't 1.1, nor is this order another.
+/// JSON as a Windows editor indents it, with details that parsers tend to normalize: `1.10` must not become `1.1`, and
+/// the field order must not change.
 const INDENTED: &str =
     "{\r\n  \"v\": 1.10,\n  \"id\": 12345678901234567890,\r\n  \"a\": \"\\n\"\n}";
 
 fn send(client: &mut Client, (method, target): (&str, &str), body: &[u8]) -> Answer {
     let headers = [("content-type", "application/json")];
     let answer = client.request(method, target, &headers, body);
-    answer.expect("an answer")
+    answer.expect("the node responds")
 }
 
 #[track_caller]
@@ -30,7 +31,7 @@ fn done(client: &mut Client, what: (&str, &str), body: &str) -> String {
 }
 
 #[test]
-fn values_are_shown_as_they_were_written() {
+fn values_are_returned_verbatim() {
     let cluster = Cluster::start(Options::nodes(1));
     let mut client = cluster.client(1);
     caucus_tests::parts!(
@@ -45,7 +46,7 @@ fn values_are_shown_as_they_were_written() {
     );
 }
 
-/// Each way in, and where it is shown then.
+/// Writes the value through each endpoint and checks the corresponding read.
 fn everywhere(client: &mut Client) {
     let (batch, txn) = (
         format!(r#"{{"operations": [{{"put": {{"key": "kept/b", "value": {INDENTED}}}}}]}}"#),
@@ -89,11 +90,11 @@ fn everywhere(client: &mut Client) {
     assert!(diff.contains(r#""from":1.1,"to":1.10"#), "{diff}");
 }
 
-/// The lines of a stream up to one that has a word.
+/// Reads the lines of a stream up to the first one that contains `last`.
 fn lines(cluster: &Cluster, target: &str, accept: &str, last: &str) -> Vec<String> {
     let headers = [("accept", accept)];
     let stream = Stream::open(&cluster.address(1), ("GET", target), &headers, b"");
-    let mut stream = stream.expect("an answer").expect("a stream");
+    let mut stream = stream.expect("the node responds").expect("a stream");
     stream.set_patience(LIMIT);
     let mut lines: Vec<String> = Vec::new();
     while !lines.last().is_some_and(|line| line.contains(last)) {
@@ -137,7 +138,7 @@ fn a_message_is_a_line(cluster: &Cluster, client: &mut Client) {
     }
 }
 
-/// A value is compared with what is written in the transaction.
+/// A compare uses the value exactly as it is written in the transaction.
 fn comparisons(client: &mut Client) {
     done(client, ("PUT", "/v1/kv/same"), r#"{"v":1.10}"#);
     done(client, ("PUT", "/v1/kv/text"), r#""x""#);
@@ -204,10 +205,10 @@ fn values_that_are_no_json(client: &mut Client) {
             assert!(named, "{what:?}: {text}");
         }
     }
-    // What is there all the same doesn't stand in the way of the keys beside it.
+    // An invalid JSON value that is stored anyway does not break the listing of adjacent keys.
     done(client, ("PUT", "/v1/kv/odd%2Fa"), "[]");
     let appended = client.request("POST", "/v1/kv/odd%2Fa/append", &[], b"\xff");
-    assert_eq!(appended.expect("an answer").status, 200);
+    assert_eq!(appended.expect("the node responds").status, 200);
     done(client, ("PUT", "/v1/kv/odd%2Fb"), "2");
     let listed = kv::list(client, "odd/");
     assert_eq!(
@@ -221,7 +222,7 @@ fn values_that_are_no_json(client: &mut Client) {
     assert_eq!(raw.body, b"{\"a\": 1}");
 }
 
-/// `null` is as good as nothing wherever there is a default.
+/// `null` is equivalent to an omitted field wherever the field has a default.
 fn null_is_no_word(client: &mut Client) {
     for (what, body) in COORDINATION.iter().chain(DATA) {
         done(client, *what, body);
@@ -325,7 +326,8 @@ fn fields_are_named(client: &mut Client) {
     }
 }
 
-/// Its URL is its own; without it the one of old times is the history of the key before it.
+/// A key that ends in `/history` has its own URL. If that key does not exist, the URL is the legacy path for the
+/// history of the parent key.
 fn a_key_called_history(client: &mut Client) {
     done(client, ("PUT", "/v1/kv/app"), "1");
     done(client, ("PUT", "/v1/kv/app"), "2");
@@ -356,7 +358,7 @@ fn a_key_called_history(client: &mut Client) {
     }
 }
 
-/// ETags that a proxy has made of ours are never those of what is there.
+/// An ETag that a proxy has modified never matches the stored value.
 fn other_tags(client: &mut Client) {
     done(client, ("PUT", "/v1/kv/tagged"), "1");
     for (method, condition, status) in [
@@ -367,7 +369,7 @@ fn other_tags(client: &mut Client) {
     ] {
         let headers = [(condition, "\"42-gzip\""), ("content-type", "text/plain")];
         let answer = client.request(method, "/v1/kv/tagged", &headers, b"2");
-        let answer = answer.expect("an answer");
+        let answer = answer.expect("the node responds");
         assert_eq!(
             answer.status,
             status,

@@ -1,4 +1,4 @@
-//! Leases through the front door, by real processes that are killed.
+//! End-to-end tests of leases over HTTP, including node failures.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,16 +25,16 @@ fn put_under(client: &mut Client, key: &str, lease: &str) -> Answer {
     let headers = [("content-type", "application/json")];
     client
         .request("PUT", &target, &headers, b"1")
-        .expect("an answer")
+        .expect("the node responds")
 }
 
-/// Keys of any groups.
+/// Returns keys that are spread over the groups.
 fn keys(name: &str, count: u32) -> Vec<String> {
     (0..count).map(|n| format!("/{name}/{n}/k")).collect()
 }
 
 #[test]
-fn leases_from_grant_to_end() {
+fn lease_lifecycle() {
     let cluster = Cluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     caucus_tests::parts!(
@@ -73,26 +73,30 @@ fn keys_of_any_groups_end_together(cluster: &Cluster, client: &mut Client) {
     assert_eq!(attached, sorted);
     assert_eq!(shown["ttl"], json!(600));
     assert!(shown["rest"].as_f64().expect("a number") > 500.0, "{shown}");
-    let record = kv::get(client, &keys[0]).expect("the key");
+    let record = kv::get(client, &keys[0]).expect("the key exists");
     assert_eq!(record["lease"], json!(lease));
     let mut watching = Messages::open(&cluster.address(3), "/v1/watch?prefix=/together/");
     let target = format!("/v1/leases/{lease}");
     let revoked = client.delete(&target);
     assert_eq!(revoked.status, 204, "{}", revoked.text());
-    // From any node: none of its keys is to be seen.
+    // None of the lease's keys is visible through any node.
     for node in cluster.nodes() {
         let mut client = cluster.client(node);
         assert_eq!(kv::list(&mut client, "/together/"), Vec::<Value>::new());
     }
     let message = watching.expect_next();
     let changes = message["changes"].as_array().expect("changes");
-    assert_eq!(changes.len(), keys.len(), "all at one revision: {message}");
+    assert_eq!(
+        changes.len(),
+        keys.len(),
+        "all keys are deleted at one revision: {message}"
+    );
     assert_eq!(client.get(&target).problem_code(), "lease_not_found");
     let again = client.delete(&target);
     assert_eq!(again.problem_code(), "lease_not_found");
     let put = put_under(client, &keys[0], &lease);
     assert_eq!(put.problem_code(), "lease_not_found");
-    // The same id again: what the router remembers of the first one doesn't stand any more.
+    // Reuse the id. The router's cached state of the first lease is now stale.
     let body = json!({"ttl": 600, "lease": lease});
     assert_eq!(client.post("/v1/leases", &body).status, 201);
     assert_eq!(
@@ -107,7 +111,7 @@ fn keys_of_any_groups_end_together(cluster: &Cluster, client: &mut Client) {
     assert_eq!(kv::list(client, "/together/"), Vec::<Value>::new());
 }
 
-/// A put without a lease takes a key from its lease, and one with another gives it to that.
+/// A put without a lease detaches the key from its lease. A put with a different lease moves the key to that lease.
 fn a_key_has_one_lease(client: &mut Client) {
     let (first, second) = (grant(client, 600), grant(client, 600));
     for key in ["/one/a", "/one/b", "/one/c"] {
@@ -131,7 +135,7 @@ fn transactions_attach_too(client: &mut Client) {
     let lease = grant(client, 600);
     let put = |key: &str| json!({"put": {"key": key, "value": 1, "lease": lease}});
     let body = json!({"then": [put("/t1/a"), put("/t2/a"), put("/t3/a"), put("/t4/a")]});
-    let (status, done) = kv::txn(client, &body).expect("an answer");
+    let (status, done) = kv::txn(client, &body).expect("the node responds");
     assert_eq!(status, 200, "{done}");
     let shown = client.get(&format!("/v1/leases/{lease}?keys")).json();
     assert_eq!(shown["keys"].as_array().expect("keys").len(), 4, "{shown}");
@@ -141,30 +145,30 @@ fn transactions_attach_too(client: &mut Client) {
     for key in ["/t1/a", "/t2/a", "/t3/a", "/t4/a"] {
         assert_eq!(kv::get(client, key), None, "{key}");
     }
-    let (status, refused) = kv::txn(client, &body).expect("an answer");
+    let (status, refused) = kv::txn(client, &body).expect("the node responds");
     assert_eq!(status, 404, "{refused}");
     assert_eq!(refused["code"], json!("lease_not_found"));
     assert_eq!(kv::get(client, "/t1/a"), None);
-    // What isn't executed is nobody's error, whichever group it would be in.
+    // A branch that is not executed causes no error, whichever groups its keys are in.
     let branches = json!({
         "if": [{"key": "/t0/none", "version": 0}],
         "then": [{"put": {"key": "/t0/a", "value": 1}}],
         "else": body["then"],
     });
-    let (status, done) = kv::txn(client, &branches).expect("an answer");
+    let (status, done) = kv::txn(client, &branches).expect("the node responds");
     assert_eq!((status, &done["succeeded"]), (200, &json!(true)), "{done}");
-    let (status, refused) = kv::txn(client, &branches_taken(&branches)).expect("an answer");
+    let (status, refused) = kv::txn(client, &branches_taken(&branches)).expect("the node responds");
     assert_eq!(status, 404, "{refused}");
 }
 
-/// The other branch is taken.
+/// Returns the transaction with a compare that selects the other branch.
 fn branches_taken(branches: &Value) -> Value {
     let mut taken = branches.clone();
     taken["if"][0]["version"] = json!(1);
     taken
 }
 
-/// A lease lives as long as it is kept alive, and not much longer.
+/// A lease lasts while it receives keepalives and expires soon after they stop.
 fn time_goes_by(cluster: &Cluster, client: &mut Client) {
     let lease = grant(client, 3);
     let batch = grant(client, 3);
@@ -188,19 +192,22 @@ fn time_goes_by(cluster: &Cluster, client: &mut Client) {
     let ended = watching.expect_next();
     let lived = last.elapsed();
     assert_eq!(ended["changes"][0]["type"], json!("delete"), "{ended}");
-    assert!(lived >= Duration::from_secs(3), "it lived for {lived:?}");
+    assert!(
+        lived >= Duration::from_secs(3),
+        "the lease expired after {lived:?}"
+    );
     let target = format!("/v1/leases/{lease}");
-    wait_until("the lease has gone", LIMIT, || {
+    wait_until("the lease to expire", LIMIT, || {
         client.get(&target).status == 404
     });
     let kept = client.post(&format!("{target}/keepalive"), &json!({}));
     assert_eq!(kept.problem_code(), "lease_not_found");
     let target = format!("/v1/leases/{batch}");
-    wait_until("the other has gone", LIMIT, || {
+    wait_until("the second lease to expire", LIMIT, || {
         client.get(&target).status == 404
     });
     let listed = client.get("/v1/leases").json();
-    assert_eq!(listed["leases"], json!([]), "none is left");
+    assert_eq!(listed["leases"], json!([]), "no lease remains");
 }
 
 fn bad_input(client: &mut Client) {
@@ -233,8 +240,8 @@ fn bad_input(client: &mut Client) {
     assert_eq!(kv::get(client, "/bad/a"), None);
 }
 
-/// Invariant 9: whoever is killed, a lease that is kept alive lives, its time isn't shortened, and when it is
-/// revoked none of its keys is to be seen.
+/// Invariant 9: whichever node is killed, a lease that receives keepalives survives and its TTL is not shortened. After
+/// revocation, none of its keys is visible.
 #[test]
 fn leases_outlive_nodes_that_are_killed() {
     let mut cluster = Cluster::start(Options::nodes(3));
@@ -257,7 +264,7 @@ fn leases_outlive_nodes_that_are_killed() {
     let mut shortened = None;
     for node in [1, 2, 3, 1] {
         cluster.kill(node);
-        // The others elect, and go on.
+        // The other nodes elect new leaders and continue.
         let mut other = cluster.client(node % 3 + 1);
         wait_for("a write to every group", LIMIT, || {
             let puts = keys("other", 12).into_iter();
@@ -266,7 +273,11 @@ fn leases_outlive_nodes_that_are_killed() {
                 .all(|answer| answer.is_some_and(|answer| answer.status < 300))
                 .then_some(())
         });
-        assert_eq!(kv::list(&mut other, "/kept/").len(), 12, "it is kept alive");
+        assert_eq!(
+            kv::list(&mut other, "/kept/").len(),
+            12,
+            "the renewed lease keeps its keys"
+        );
         if begun.elapsed() < Duration::from_secs(8) {
             shortened = Some(kv::list(&mut other, "/forgotten/").len());
         }
@@ -274,19 +285,19 @@ fn leases_outlive_nodes_that_are_killed() {
     }
     assert!(
         shortened.is_none_or(|left| left == 6),
-        "a new leader gives no less time"
+        "a new leader must not shorten a TTL"
     );
     over.store(true, Ordering::Release);
-    let missed = keeper.join().expect("the keeper");
-    assert_eq!(missed, 0, "keepalives were answered that the lease is gone");
+    let missed = keeper.join().expect("the keepalive thread panicked");
+    assert_eq!(missed, 0, "keepalives reported the lease as not found");
     let mut client = cluster.client(2);
-    wait_until("all ends that nobody keeps alive", LIMIT, || {
+    wait_until("all leases without keepalives to expire", LIMIT, || {
         kv::list(&mut client, "/kept/").is_empty()
             && kv::list(&mut client, "/forgotten/").is_empty()
     });
 }
 
-/// Keeps a lease alive through any node; how often it was told that there is none.
+/// Sends keepalives through every node. Returns the number of responses that reported the lease as not found.
 fn keep_alive(lease: &str, mut clients: Vec<Client>, over: &AtomicBool) -> usize {
     let target = format!("/v1/leases/{lease}/keepalive?timeout=1");
     let mut gone = 0;
@@ -301,10 +312,10 @@ fn keep_alive(lease: &str, mut clients: Vec<Client>, over: &AtomicBool) -> usize
     gone
 }
 
-/// Hundreds of leases end at the same time, while a node is killed that leads a part of them: the keys of each at
-/// one revision, and nothing of those that are kept alive.
+/// Hundreds of leases expire together while a node that leads some of them is killed. The keys of each lease are
+/// deleted at one revision, and renewed leases lose no key.
 #[test]
-fn many_end_at_once() {
+fn many_leases_expire_at_once() {
     const KEPT: usize = 20;
     let mut cluster = Cluster::start(Options::nodes(3));
     let mut client = cluster.client(2);
@@ -332,19 +343,23 @@ fn many_end_at_once() {
     let owner = attach_to_all(&mut client, &leases);
     cluster.kill(1);
     let kept = owner.values().filter(|at| **at < KEPT).count();
-    wait_until("only what is kept alive is left", LIMIT, || {
+    wait_until("only the keys of renewed leases to remain", LIMIT, || {
         kv::list(&mut client, "/many/").len() == kept
     });
     over.store(true, Ordering::Release);
-    assert_eq!(keeper.join().expect("the keeper"), 0, "none was lost");
+    assert_eq!(
+        keeper.join().expect("the keepalive thread panicked"),
+        0,
+        "no renewed lease was lost"
+    );
     cluster.revive(1);
     let ends = ends_of(&mut watching, &owner, owner.len() - kept);
     assert!(ends.keys().all(|at| *at >= KEPT));
 }
 
-/// Attaches keys to each lease; whose each is.
+/// Attaches keys to each lease. Returns the lease index of each key.
 fn attach_to_all(client: &mut Client, leases: &[String]) -> BTreeMap<String, usize> {
-    // Of one directory, which may be that of the lease's home; of two; and many.
+    // A lease gets keys in one directory, which may be in its home group, in two directories, or in many.
     let mut owner = BTreeMap::new();
     for (at, lease) in leases.iter().enumerate() {
         let keys: &[String] = &match at % 3 {
@@ -356,8 +371,8 @@ fn attach_to_all(client: &mut Client, leases: &[String]) -> BTreeMap<String, usi
             .iter()
             .map(|key| json!({"put": {"key": key, "value": at, "lease": lease}}))
             .collect();
-        let (status, done) = kv::txn(client, &json!({ "then": puts })).expect("an answer");
-        // One that ended meanwhile, because this took so long, has no keys.
+        let (status, done) = kv::txn(client, &json!({ "then": puts })).expect("the node responds");
+        // A lease that expired during this slow loop gets no keys.
         assert!([200, 404].contains(&status), "{done}");
         if status == 200 {
             owner.extend(keys.iter().map(|key| (key.clone(), at)));
@@ -366,8 +381,8 @@ fn attach_to_all(client: &mut Client, leases: &[String]) -> BTreeMap<String, usi
     owner
 }
 
-/// The revisions at which the keys of each lease went, and their number: each lease's at one
-/// revision.
+/// Returns the deletion revision and the number of deleted keys for each lease. Asserts that all keys of a lease are
+/// deleted at one revision.
 fn ends_of(
     watching: &mut Messages,
     owner: &BTreeMap<String, usize>,
@@ -383,7 +398,10 @@ fn ends_of(
             let revision = message["revision"].as_u64().expect("a revision");
             let at = owner[change["key"].as_str().expect("a key")];
             let (first, keys) = ends.entry(at).or_insert((revision, 0));
-            assert_eq!(*first, revision, "lease {at} ended at two revisions");
+            assert_eq!(
+                *first, revision,
+                "the keys of lease {at} were deleted at two revisions"
+            );
             *keys += 1;
         }
     }

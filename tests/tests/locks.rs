@@ -1,4 +1,4 @@
-//! Locks through the front door, by real processes that are killed.
+//! End-to-end tests of locks over HTTP, including node failures.
 
 use caucus_tests::http::{Answer, Client, Connection};
 use caucus_tests::json::count;
@@ -53,7 +53,7 @@ fn a_mutex(cluster: &Cluster, client: &mut Client) {
     let shown = show(client, "m");
     assert_eq!(shown["holders"][0]["owner"], json!("me"), "{shown}");
     assert_eq!(shown["holders"][0]["token"], first["token"]);
-    wait_until("those that gave up leave the queue", LIMIT, || {
+    wait_until("timed-out waiters to leave the queue", LIMIT, || {
         count(&show(client, "m")["waiters"]) == 0
     });
     let listed = client.get("/v1/locks");
@@ -62,12 +62,12 @@ fn a_mutex(cluster: &Cluster, client: &mut Client) {
     assert_eq!(release(client, "m", &first).problem_code(), "not_held");
     let second = acquire(client, "m", &json!({})).done();
     assert!(second["token"].as_u64() > first["token"].as_u64());
-    // Who held before doesn't release what another one holds.
+    // A previous holder cannot release the current holder's lock.
     assert_eq!(release(client, "m", &first).problem_code(), "not_held");
     release(client, "m", &second).done();
     let lease = first["lease"].as_str().expect("a lease");
     let gone = client.get(&format!("/v1/leases/{lease}"));
-    assert_eq!(gone.status, 404, "it ends with the lock");
+    assert_eq!(gone.status, 404, "releasing the lock revokes its lease");
 }
 
 fn first_come_first_served(cluster: &Cluster, client: &mut Client) {
@@ -80,14 +80,16 @@ fn first_come_first_served(cluster: &Cluster, client: &mut Client) {
                 .client(n % 3 + 1)
                 .post_beside("/v1/locks/q/acquire", body),
         );
-        wait_until("it stands in the queue", LIMIT, || {
+        wait_until("the waiter to be queued", LIMIT, || {
             count(&show(client, "q")["waiters"]) == n as usize + 1
         });
     }
     for answers in waiting {
-        assert!(answers.try_recv().is_err(), "nobody overtakes");
+        assert!(answers.try_recv().is_err(), "a waiter skipped the queue");
         release(client, "q", &holder).done();
-        let next = answers.recv_timeout(LIMIT).expect("the next one");
+        let next = answers
+            .recv_timeout(LIMIT)
+            .expect("the next waiter acquires the lock");
         let next = next.done();
         assert!(next["token"].as_u64() > holder["token"].as_u64());
         holder = next;
@@ -103,15 +105,18 @@ fn readers_and_writers(cluster: &Cluster, client: &mut Client) {
         "/v1/locks/rw/acquire",
         json!({"ttl": 30, "kind": "write", "wait": 60}),
     );
-    wait_until("the writer waits", LIMIT, || {
+    wait_until("the writer to be queued", LIMIT, || {
         count(&show(client, "rw")["waiters"]) == 1
     });
-    // A reader that comes after a writer doesn't starve it.
+    // A reader that arrives after a waiting writer does not starve the writer.
     assert_eq!(acquire(client, "rw", &read).problem_code(), "not_acquired");
     release(client, "rw", &one).done();
-    assert!(writer.try_recv().is_err(), "a reader holds it still");
+    assert!(writer.try_recv().is_err(), "a reader still holds the lock");
     release(client, "rw", &two).done();
-    let writing = writer.recv_timeout(LIMIT).expect("the writer").done();
+    let writing = writer
+        .recv_timeout(LIMIT)
+        .expect("the writer acquires the lock")
+        .done();
     assert_eq!(writing["kind"], json!("write"));
     assert_eq!(acquire(client, "rw", &read).problem_code(), "not_acquired");
     let other = acquire(client, "rw", &json!({"ttl": 30}));
@@ -139,10 +144,13 @@ fn a_lock_ends_with_its_lease(cluster: &Cluster, client: &mut Client) {
     let next = cluster
         .client(3)
         .post_beside("/v1/locks/e/acquire", json!({"ttl": 30, "wait": 60}));
-    let next = next.recv_timeout(LIMIT).expect("the next one").done();
+    let next = next
+        .recv_timeout(LIMIT)
+        .expect("the next waiter acquires the lock")
+        .done();
     assert_eq!(release(client, "e", &lost).problem_code(), "not_held");
     release(client, "e", &next).done();
-    // The delay keeps it a while longer from others.
+    // The lock delay blocks other clients for a while after expiry.
     assert_eq!(
         acquire(client, "d", &json!({})).problem_code(),
         "not_acquired"
@@ -155,7 +163,7 @@ fn a_token_is_checked(client: &mut Client) {
     let holder = acquire(client, "t", &json!({"ttl": 30})).done();
     let target = "/v1/locks/t/check";
     assert_eq!(client.post(target, &holder).done()["held"], json!(true));
-    // Where data are written: only as long as it is held.
+    // A fenced write succeeds only while the lock is held.
     let key = holder["key"].as_str().expect("a key");
     let guarded = |value: u32| {
         json!({
@@ -163,13 +171,13 @@ fn a_token_is_checked(client: &mut Client) {
             "then": [{"put": {"key": "/guarded/a", "value": value}}],
         })
     };
-    let (_, done) = kv::txn(client, &guarded(1)).expect("an answer");
+    let (_, done) = kv::txn(client, &guarded(1)).expect("the node responds");
     assert_eq!(done["succeeded"], json!(true), "{done}");
     release(client, "t", &holder).done();
     assert_eq!(client.post(target, &holder).problem_code(), "not_held");
-    let (_, done) = kv::txn(client, &guarded(2)).expect("an answer");
+    let (_, done) = kv::txn(client, &guarded(2)).expect("the node responds");
     assert_eq!(done["succeeded"], json!(false), "{done}");
-    let left = kv::get(client, "/guarded/a").expect("the key");
+    let left = kv::get(client, "/guarded/a").expect("the key exists");
     assert_eq!(left["value"], json!(1));
 }
 
@@ -186,7 +194,7 @@ fn an_operator_takes_it(client: &mut Client) {
     release(client, "f", &next).done();
 }
 
-/// A reader doesn't become a writer by asking again.
+/// A second acquire does not upgrade a read lock to a write lock.
 fn readers_stay_readers(client: &mut Client) {
     let mut reader = || {
         let granted = client.post("/v1/leases", &json!({"ttl": 60})).json();
@@ -204,19 +212,19 @@ fn readers_stay_readers(client: &mut Client) {
     }
 }
 
-/// A session: many locks under one lease, which goes on after them.
+/// A caller's lease acts as a session: it can hold many locks and outlives them.
 fn the_callers_lease(client: &mut Client) {
     let granted = client.post("/v1/leases", &json!({"ttl": 60})).json();
     let lease = granted["lease"].as_str().expect("a lease");
     let ask = json!({"lease": lease});
     let both = ["l1", "l2"].map(|lock| acquire(client, lock, &ask).done());
     assert_eq!(both[0]["lease"], json!(lease));
-    // Once more: it is the same attempt.
+    // A repeated acquire is the same attempt.
     assert_eq!(
         acquire(client, "l1", &ask).done()["token"],
         both[0]["token"]
     );
-    // As another kind it isn't, and is held as before.
+    // An acquire of a different kind is rejected, and the lock stays held.
     for kind in ["read", "write"] {
         let ask = json!({"lease": lease, "kind": kind});
         assert_eq!(acquire(client, "l1", &ask).problem_code(), "other_kind");
@@ -259,7 +267,7 @@ fn a_retry_survives_the_abandoned_request(cluster: &Cluster, client: &mut Client
     let mut first = Connection::open(&cluster.address(2)).expect("a connection");
     first
         .send("POST", target, &headers, body.to_string().as_bytes())
-        .expect("the node reads");
+        .expect("failed to send the request");
     let mut revisions = || {
         let entries = kv::list(client, "/@lock/retry/");
         entries
@@ -272,12 +280,12 @@ fn a_retry_survives_the_abandoned_request(cluster: &Cluster, client: &mut Client
     });
     let mut other = cluster.client(3);
     let retry = std::thread::spawn(move || other.send_as("retry", ("POST", target), &body));
-    wait_until("the retry to take the entry over", LIMIT, || {
+    wait_until("the retry to take over the entry", LIMIT, || {
         revisions() != before
     });
     drop(first);
     release(client, "retry", &holder).done();
-    let held = retry.join().expect("no panic").done();
+    let held = retry.join().expect("the retry thread panicked").done();
     assert_eq!(show(client, "retry")["holders"][0]["token"], held["token"]);
     release(client, "retry", &held).done();
 }
@@ -313,8 +321,8 @@ fn bad_input(client: &mut Client) {
     assert_eq!(count(&show(client, "bad")["holders"]), 0);
 }
 
-/// Invariant 10: while nodes are killed never two hold at a time, in the order of revisions, and tokens rise. Each
-/// holder writes under its token what it read before, plus one: an update that is lost shows two holders.
+/// Invariant 10: while nodes are killed, the lock never has two holders at once in revision order, and tokens increase.
+/// Each holder increments a counter with a fenced read-modify-write, so a lost update reveals two holders.
 #[test]
 fn one_holder_at_a_time_while_nodes_are_killed() {
     let mut cluster = Cluster::start(Options::nodes(3));
@@ -338,13 +346,13 @@ fn one_holder_at_a_time_while_nodes_are_killed() {
     let mut seen = Vec::new();
     for node in [1, 2, 3, 1, 2] {
         let before = seen.len();
-        wait_until("the lock goes round", LIMIT, || {
+        wait_until("more lock acquisitions", LIMIT, || {
             seen.extend(tokens.try_iter());
             seen.len() >= before + 10
         });
         cluster.kill(node);
         let down = seen.len();
-        wait_until("the lock goes round without a node", LIMIT, || {
+        wait_until("more lock acquisitions with a node down", LIMIT, || {
             seen.extend(tokens.try_iter());
             seen.len() >= down + 10
         });
@@ -356,17 +364,17 @@ fn one_holder_at_a_time_while_nodes_are_killed() {
     }
     seen.extend(tokens.try_iter());
     let mut client = cluster.client(1);
-    let counted = wait_for("the count", LIMIT, || kv::get(&mut client, "/counted/n"));
+    let counted = wait_for("the counter", LIMIT, || kv::get(&mut client, "/counted/n"));
     let counted = counted["value"].as_u64().expect("a number");
-    // A write whose answer was lost counts as well.
+    // The counter also includes writes whose response was lost.
     assert!(counted >= seen.len() as u64, "{counted} of {}", seen.len());
     seen.sort_unstable();
     seen.dedup();
     assert!(counted >= seen.len() as u64 && seen.len() >= 100);
 }
 
-/// Holds the lock, and counts under it; the token if that is certainly done. Counts are written unless somebody
-/// else has written since the read, and while the attempt stands: so they fail rather than break the count.
+/// Acquires the lock and increments the counter. Returns the token if the increment definitely succeeded. The write is
+/// fenced by the token, so a stale holder fails instead of corrupting the counter.
 fn count_once(client: &mut Client) -> Option<u64> {
     let target = "/v1/locks/counted/acquire";
     let body = br#"{"ttl": 2, "wait": 5}"#;
@@ -395,7 +403,7 @@ fn count_once(client: &mut Client) -> Option<u64> {
     if status != 200 || done["succeeded"] != json!(true) {
         return None;
     }
-    // Nobody else has written between: there was no other holder.
+    // No other write happened since the read, so there was no other holder.
     let found = &done["results"][0]["get"]["items"][0];
     assert_eq!(
         found["revision"], read["revision"],

@@ -1,4 +1,4 @@
-//! A first member of the placement group that lost its disk: it must not be what a majority is made with.
+//! An initial member of the placement group that has lost its disk must not count towards a quorum.
 
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ const UP_TO_DATE: u32 = 1;
 const LOSES_ITS_DISK: u32 = 2;
 const BEHIND: u32 = 3;
 
-/// With the member that is behind it would be a majority, which lacks what the third one has.
+/// Together with the lagging member, the wiped member would form a quorum that lacks the third member's writes.
 #[test]
-fn a_member_without_its_disk_waits_for_who_knows_better() {
+fn wiped_member_does_not_form_a_quorum_with_a_lagging_member() {
     let mut servers = Servers::start(3, "");
     servers.kill(BEHIND);
     let mut client = servers.client(UP_TO_DATE);
@@ -25,7 +25,7 @@ fn a_member_without_its_disk_waits_for_who_knows_better() {
     servers.lose_data(LOSES_ITS_DISK);
     servers.spawn(BEHIND, Clock::Right);
     servers.spawn(LOSES_ITS_DISK, Clock::Right);
-    wait_until("a member that waits for the others", LIMIT, || {
+    wait_until("the wiped member to wait for the others", LIMIT, || {
         let said = servers.said(LOSES_ITS_DISK);
         assert_eq!(servers.ended(LOSES_ITS_DISK), None, "{said}");
         said.contains("nothing is stored here")
@@ -38,10 +38,10 @@ fn a_member_without_its_disk_waits_for_who_knows_better() {
     servers.await_ready(BEHIND);
     for node in [UP_TO_DATE, BEHIND] {
         let found = kv::get(&mut servers.client(node), "/lost/a");
-        let found = found.expect("it was acknowledged");
+        let found = found.expect("the acknowledged write exists");
         assert_eq!(found["value"], json!("of two"), "node {node}");
     }
-    // Its disk is found again: it is who it was.
+    // With its disk restored, the node rejoins under its original identity.
     servers.find_data(LOSES_ITS_DISK);
     servers.revive(LOSES_ITS_DISK, Clock::Right);
 }

@@ -1,4 +1,4 @@
-//! Nodes as they run on real machines: a process each, started by hand, found by address.
+//! Nodes as they run in production: one manually started process each, found by address.
 
 use caucus_tests::http::Client;
 use caucus_tests::process::{Finished, Process, command, run};
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 use tempfile::TempDir;
 
-/// Machines that are all this one, on ports of their own.
+/// Simulated machines, all on this host, each with its own ports.
 struct Machines {
     // Dropped before the directory.
     running: Vec<Option<Process>>,
@@ -22,17 +22,17 @@ impl Machines {
         Machines {
             running: (0..count).map(|_| None).collect(),
             base: ports::free_base(count),
-            dir: tempfile::tempdir().expect("a temporary directory"),
+            dir: tempfile::tempdir().expect("failed to create a temporary directory"),
         }
     }
 
     fn client_address(&self, machine: usize) -> String {
-        let index = u16::try_from(machine).expect("few machines");
+        let index = u16::try_from(machine).expect("the machine index fits in a u16");
         format!("127.0.0.1:{}", self.base + 10 * index)
     }
 
     fn peer_address(&self, machine: usize) -> String {
-        let index = u16::try_from(machine).expect("few machines");
+        let index = u16::try_from(machine).expect("the machine index fits in a u16");
         format!("127.0.0.1:{}", self.base + 10 * index + 1)
     }
 
@@ -44,10 +44,10 @@ impl Machines {
         Client::new(&self.client_address(machine))
     }
 
-    /// The arguments that say where a machine is.
+    /// Returns the arguments that set a machine's data directory and listen addresses.
     fn place(&self, machine: usize) -> Vec<String> {
         let data = self.data_dir(machine);
-        let data = data.to_str().expect("a plain path").to_owned();
+        let data = data.to_str().expect("the path is valid UTF-8").to_owned();
         [
             "--data-dir",
             &data,
@@ -69,13 +69,13 @@ impl Machines {
         self.running[machine] = Some(process);
     }
 
-    /// Starts a node that finds the cluster through another one.
+    /// Starts a node that joins the cluster through a seed node.
     fn join(&mut self, machine: usize, seed: usize) {
         let seed = self.peer_address(seed);
         self.start(machine, &["join", "--seed", &seed]);
     }
 
-    /// Starts the first machine of a cluster that waits for `nodes`.
+    /// Bootstraps a cluster that waits for `nodes` nodes.
     fn found(&mut self, machine: usize, nodes: u32) {
         let placement = format!(
             "cluster.initial_placement=[{{ id = 1, peer = \"{}\" }}]",
@@ -90,8 +90,10 @@ impl Machines {
 
     fn await_ready(&mut self, machine: usize) {
         let mut client = self.client(machine);
-        let process = self.running[machine].as_mut().expect("it was started");
-        wait_until("a node to serve", LIMIT, || {
+        let process = self.running[machine]
+            .as_mut()
+            .expect("the node was started");
+        wait_until("the node to become ready", LIMIT, || {
             if let Some(status) = process.ended() {
                 panic!("machine {machine}: {status}\n{}", process.stderr());
             }
@@ -101,12 +103,12 @@ impl Machines {
     }
 
     fn stop(&mut self, machine: usize) {
-        let mut process = self.running[machine].take().expect("it was started");
+        let mut process = self.running[machine].take().expect("the node was started");
         process.signal(Signal::TERM);
         assert_eq!(process.wait(LIMIT), Some(0), "{}", process.stderr());
     }
 
-    /// Runs a node that must end by itself.
+    /// Runs a node that is expected to exit on its own.
     fn refused(&self, machine: usize, words: &[&str]) -> Finished {
         let place = self.place(machine);
         let place: Vec<&str> = place.iter().map(String::as_str).collect();
@@ -115,7 +117,7 @@ impl Machines {
 
     fn cluster(&self, machine: usize) -> Value {
         let answer = self.client(machine).request("GET", "/v1/cluster", &[], b"");
-        answer.expect("the node answers").json()
+        answer.expect("the node responds").json()
     }
 }
 
@@ -127,7 +129,7 @@ fn numbers(cluster: &Value, list: &str, field: &str) -> Vec<u64> {
 }
 
 #[test]
-fn three_servers_that_name_each_other_are_a_cluster() {
+fn three_statically_configured_servers_form_a_cluster() {
     let mut machines = Machines::new(3);
     let members: Vec<String> = (0..3)
         .map(|m| {
@@ -143,10 +145,10 @@ fn three_servers_that_name_each_other_are_a_cluster() {
         "[cluster]\nname = \"shop\"\ngroups = 4\ninitial_placement = [{}]\n",
         members.join(", ")
     );
-    std::fs::write(&file, text).expect("the test's directory can be written");
-    let file = file.to_str().expect("a plain path").to_owned();
+    std::fs::write(&file, text).expect("the test directory is writable");
+    let file = file.to_str().expect("the path is valid UTF-8").to_owned();
     for round in 0..2 {
-        // The one that founds the cluster isn't the first to be there.
+        // The node that bootstraps the cluster does not start first.
         for machine in [2, 1, 0] {
             let id = format!("node.id={}", machine + 1);
             machines.start(machine, &["server", "--config", &file, "--set", &id]);
@@ -160,7 +162,10 @@ fn three_servers_that_name_each_other_are_a_cluster() {
         }
         for machine in 0..3 {
             let found = kv::get(&mut machines.client(machine), "/kept");
-            assert_eq!(found.expect("it was acknowledged")["value"], "by all");
+            assert_eq!(
+                found.expect("the acknowledged write exists")["value"],
+                "by all"
+            );
             let cluster = machines.cluster(machine);
             assert_eq!(numbers(&cluster, "nodes", "node"), [1, 2, 3]);
             assert_eq!(numbers(&cluster, "groups", "group").len(), 4);
@@ -169,13 +174,13 @@ fn three_servers_that_name_each_other_are_a_cluster() {
     }
 }
 
-/// One that waits for others answers those that look whether it lives.
+/// A node that is waiting for its peers responds to liveness probes.
 fn waits_aloud(client: &mut Client) {
     let mut status = |target| {
         let asked = client.request("GET", target, &[], b"");
         asked.map_or(0, |answer| answer.status)
     };
-    wait_until("a node to say that it lives", LIMIT, || {
+    wait_until("the node to pass the liveness probe", LIMIT, || {
         status("/livez") == 200
     });
     for (target, expected) in [
@@ -190,7 +195,7 @@ fn waits_aloud(client: &mut Client) {
 }
 
 #[test]
-fn a_node_without_the_role_says_so_and_answers_probes() {
+fn node_without_router_role_rejects_requests_and_serves_probes() {
     let mut machines = Machines::new(2);
     machines.found(0, 1);
     let seeds = format!("cluster.seeds={}", machines.peer_address(0));
@@ -200,7 +205,7 @@ fn a_node_without_the_role_says_so_and_answers_probes() {
     let mut client = machines.client(1);
     let mut ask = |method, target, headers: &[(&str, &str)]| {
         let answer = client.request(method, target, headers, b"x");
-        answer.expect("it never stays silent")
+        answer.expect("the node responds to every request")
     };
     for (target, word) in [
         ("/healthz", "ok"),
@@ -240,15 +245,18 @@ fn nodes_join_through_a_seed() {
     (0..3).for_each(|machine| machines.await_ready(machine));
     kv::put(&mut machines.client(1), "/kept", &json!("by all"));
 
-    // One that comes later is given a number and answers, though it holds no replica yet. Its seed has
-    // joined itself.
+    // A node that joins later is assigned an id and serves requests, although it has no replica yet. Its seed is itself
+    // a joined node.
     machines.join(3, 1);
     machines.await_ready(3);
     let found = kv::get(&mut machines.client(3), "/kept");
-    assert_eq!(found.expect("it was acknowledged")["value"], "by all");
+    assert_eq!(
+        found.expect("the acknowledged write exists")["value"],
+        "by all"
+    );
     kv::put(&mut machines.client(3), "/late", &json!("too"));
 
-    // It is the same one after a restart, also elsewhere in the order.
+    // A node keeps its id after a restart, even if the start order changes.
     for machine in [3, 1] {
         machines.stop(machine);
     }
@@ -260,12 +268,15 @@ fn nodes_join_through_a_seed() {
         let cluster = machines.cluster(machine);
         assert_eq!(numbers(&cluster, "nodes", "node"), [1, 2, 3, 4]);
         let found = kv::get(&mut machines.client(machine), "/late");
-        assert_eq!(found.expect("it was acknowledged")["value"], "too");
+        assert_eq!(
+            found.expect("the acknowledged write exists")["value"],
+            "too"
+        );
     }
 }
 
 #[test]
-fn a_node_keeps_to_its_cluster() {
+fn node_refuses_to_join_a_different_cluster() {
     let mut machines = Machines::new(3);
     for (founder, joiner) in [(0, 2), (1, 2)] {
         machines.found(founder, 1);
@@ -277,23 +288,23 @@ fn a_node_keeps_to_its_cluster() {
             machines.stop(founder);
         }
     }
-    // The same name, but not the same cluster.
+    // A different cluster with the same name.
     let seed = machines.peer_address(1);
     let refused = machines.refused(2, &["join", "--seed", &seed]);
     assert_eq!(refused.code, Some(2), "{refused:?}");
-    let last = refused.stderr.lines().last().expect("a last line");
+    let last = refused.stderr.lines().last().expect("stderr is not empty");
     assert!(
         last.starts_with("error: ") && last.contains("cluster"),
         "{last}"
     );
     assert_eq!(numbers(&machines.cluster(1), "nodes", "node"), [1]);
 
-    // Another name.
+    // A different cluster name.
     let other = ["join", "--seed", &seed, "--set", "cluster.name=other"];
-    std::fs::remove_dir_all(machines.data_dir(2)).expect("nobody uses it");
+    std::fs::remove_dir_all(machines.data_dir(2)).expect("failed to remove the data directory");
     let refused = machines.refused(2, &other);
     assert_eq!(refused.code, Some(2), "{refused:?}");
-    let last = refused.stderr.lines().last().expect("a last line");
+    let last = refused.stderr.lines().last().expect("stderr is not empty");
     assert!(
         last.contains("`other`") && last.contains("`caucus`"),
         "{last}"
@@ -301,7 +312,7 @@ fn a_node_keeps_to_its_cluster() {
 }
 
 #[test]
-fn a_data_directory_among_strangers_stops_nobody_else() {
+fn foreign_data_directory_stops_only_its_own_node() {
     let mut machines = Machines::new(3);
     let placement = |machines: &Machines| {
         let member = |m| {
@@ -321,7 +332,8 @@ fn a_data_directory_among_strangers_stops_nobody_else() {
     };
     let set_aside = |machines: &Machines, machine: usize, name: &str| {
         let kept = machines.dir.path().join(name);
-        std::fs::rename(machines.data_dir(machine), kept).expect("nobody uses it");
+        std::fs::rename(machines.data_dir(machine), kept)
+            .expect("failed to move the data directory aside");
     };
     for cluster in ["first", "second"] {
         (0..3).for_each(|machine| start(&mut machines, machine));
@@ -332,21 +344,24 @@ fn a_data_directory_among_strangers_stops_nobody_else() {
     }
     for (machine, cluster) in [(0, "first"), (1, "second"), (2, "first")] {
         let kept = machines.dir.path().join(format!("{cluster}-{machine}"));
-        std::fs::rename(kept, machines.data_dir(machine)).expect("it is there");
+        std::fs::rename(kept, machines.data_dir(machine))
+            .expect("failed to restore the data directory");
     }
     (0..3).for_each(|machine| start(&mut machines, machine));
     for machine in [0, 2] {
-        // Not `await_ready`: groups with a replica on the stranger's node are ready all the same, but
-        // it may take an election.
+        // Groups with a replica on the foreign node still become ready, possibly after an election.
         machines.await_ready(machine);
         let found = kv::get(&mut machines.client(machine), "/whose");
-        assert_eq!(found.expect("it was acknowledged")["value"], "first");
+        assert_eq!(
+            found.expect("the acknowledged write exists")["value"],
+            "first"
+        );
     }
-    let stranger = machines.running[1].as_mut().expect("it was started");
-    let code = wait_for("the stranger to end", LIMIT, || stranger.ended()).code();
+    let stranger = machines.running[1].as_mut().expect("the node was started");
+    let code = wait_for("the foreign node to exit", LIMIT, || stranger.ended()).code();
     assert_eq!(code, Some(2), "{}", stranger.stderr());
     let said = stranger.stderr();
-    let last = said.lines().last().expect("a last line");
+    let last = said.lines().last().expect("stderr is not empty");
     assert!(
         last.starts_with("error: ") && last.contains("cluster"),
         "{last}"

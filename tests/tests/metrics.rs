@@ -1,5 +1,4 @@
-//! `/metrics`: every family that is promised is there, counts what happened, and has labels that clients
-//! can't multiply.
+//! `/metrics`: every documented family is exported and accurate, and clients cannot increase label cardinality.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,24 +12,24 @@ use serde_json::json;
 const LIMIT: Duration = Duration::from_secs(30);
 const PUTS: u64 = 40;
 
-/// On every node with all three roles.
+/// The families that every node with all three roles exports.
 const FAMILIES: [(&str, &str); 61] = [
-    // Requests by route and code, and how long they take.
+    // Request counts and latency, by route and status code.
     ("caucus_http_requests_total", "counter"),
     ("caucus_http_request_duration_seconds", "histogram"),
     ("caucus_http_connections", "gauge"),
-    // Proposals, and how far commit and apply are behind.
+    // Proposals, commit lag and apply lag.
     ("caucus_raft_proposals_total", "counter"),
     ("caucus_raft_commit_lag_entries", "gauge"),
     ("caucus_raft_apply_lag_entries", "gauge"),
     ("caucus_raft_applied_entries_total", "counter"),
-    // Time and size of what is synced at once.
+    // Latency and size of sync batches.
     ("caucus_raft_log_sync_seconds", "histogram"),
     ("caucus_raft_log_batch_operations", "histogram"),
     ("caucus_raft_log_written_bytes_total", "counter"),
     ("caucus_raft_apply_write_seconds", "histogram"),
     ("caucus_raft_peer_round_trip_seconds", "histogram"),
-    // Its name of before, which isn't that of a counter.
+    // The legacy name, which lacks the counter suffix.
     ("caucus_raft_log_written_bytes", "untyped"),
     // Leaders.
     ("caucus_raft_leader_changes_total", "counter"),
@@ -42,7 +41,7 @@ const FAMILIES: [(&str, &str); 61] = [
     ("caucus_oracle_grants_total", "counter"),
     ("caucus_oracle_granted_revisions_total", "counter"),
     ("caucus_oracle_queued_requests", "gauge"),
-    // The groups, and what waits for them.
+    // The groups and their request queues.
     ("caucus_shard_writes_total", "counter"),
     ("caucus_shard_reads_total", "counter"),
     ("caucus_shard_batch_writes", "histogram"),
@@ -58,21 +57,21 @@ const FAMILIES: [(&str, &str); 61] = [
     ("caucus_engine_background_errors_total", "counter"),
     ("caucus_engine_syncs_total", "counter"),
     ("caucus_engine_sync_requests_total", "counter"),
-    // Other nodes.
+    // Peer traffic.
     ("caucus_peer_sent_bytes_total", "counter"),
     ("caucus_peer_received_bytes_total", "counter"),
     ("caucus_peer_connect_seconds", "histogram"),
     // The node.
     ("caucus_build_info", "gauge"),
     ("caucus_node_time_seconds", "gauge"),
-    // The process, as Prometheus's own libraries tell it.
+    // Process metrics, named as in the Prometheus client libraries.
     ("process_cpu_seconds_total", "counter"),
     ("process_resident_memory_bytes", "gauge"),
     ("process_virtual_memory_bytes", "gauge"),
     ("process_open_fds", "gauge"),
     ("process_max_fds", "gauge"),
     ("process_start_time_seconds", "gauge"),
-    // What etcd's dashboards and alerts ask for.
+    // The metrics that etcd's dashboards and alerts query.
     ("etcd_server_has_leader", "gauge"),
     ("etcd_server_is_leader", "gauge"),
     ("etcd_server_leader_changes_seen_total", "counter"),
@@ -91,7 +90,7 @@ const FAMILIES: [(&str, &str); 61] = [
 ];
 
 #[test]
-fn every_promised_family_is_there_and_counts() {
+fn every_documented_family_is_exported_and_accurate() {
     let cluster = Cluster::start(Options::nodes(3).set("cluster.groups=6"));
     let mut client = cluster.client(1);
     for number in 0..PUTS {
@@ -100,10 +99,10 @@ fn every_promised_family_is_there_and_counts() {
         assert!(kv::get(&mut client, &key).is_some());
     }
     assert_eq!(kv::get(&mut client, "/metrics/none"), None);
-    // Gauges are set once a second.
+    // Gauges are updated once per second.
     let led = |node| Scrape::of(&mut cluster.client(node)).sum("caucus_raft_led_groups", &[]);
-    wait_until("each group to be led by one node", LIMIT, || {
-        // Six of data, and the placement group.
+    wait_until("each group to have exactly one leader", LIMIT, || {
+        // Six data groups and the placement group.
         cluster.nodes().map(led).sum::<f64>() == 7.0
     });
     let scrapes: Vec<Scrape> = cluster
@@ -134,7 +133,7 @@ fn every_promised_family_is_there_and_counts() {
     for (scrape, node) in scrapes.iter().zip(cluster.nodes()) {
         assert_eq!(scrape.sum("caucus_raft_replicas", &[]), 7.0, "node {node}");
         assert_eq!(scrape.sum("caucus_raft_stopped_replicas", &[]), 0.0);
-        // Every replica applies every entry, wherever it is led.
+        // Every replica applies every entry, whichever node is the leader.
         for name in [
             "caucus_raft_applied_entries_total",
             "caucus_raft_log_sync_seconds_count",
@@ -152,10 +151,10 @@ fn every_promised_family_is_there_and_counts() {
         .for_each(|node| as_the_page_says_it(&Scrape::of(&mut cluster.client(node))));
 }
 
-/// `docs/metrics.md` has every family, with its type and its labels.
+/// `docs/reference/metrics.md` lists every family with its type and labels.
 fn as_the_page_says_it(scrape: &Scrape) {
-    let page = sources::root().join("docs/metrics.md");
-    let page = std::fs::read_to_string(page).expect("the page is there");
+    let page = sources::root().join("docs/reference/metrics.md");
+    let page = std::fs::read_to_string(page).expect("failed to read docs/reference/metrics.md");
     let rows = page.lines().filter_map(|line| {
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
         match cells[..] {
@@ -181,7 +180,7 @@ fn as_the_page_says_it(scrape: &Scrape) {
     }
 }
 
-/// The numbers under etcd's names are true.
+/// The etcd-compatible metrics have correct values.
 fn as_etcd_says_it(cluster: &Cluster, scrapes: &[Scrape]) {
     let all = |name| {
         scrapes
@@ -216,7 +215,7 @@ fn as_etcd_says_it(cluster: &Cluster, scrapes: &[Scrape]) {
     }
     let mut client = cluster.client(1);
     let asked = client.request("POST", "/v3/kv/range", &[], br#"{"key": "YQ=="}"#);
-    assert_eq!(asked.expect("the node answers").status, 200);
+    assert_eq!(asked.expect("the node responds").status, 200);
     let labels = [
         ("grpc_service", "etcdserverpb.KV"),
         ("grpc_method", "Range"),
@@ -232,16 +231,16 @@ fn as_etcd_says_it(cluster: &Cluster, scrapes: &[Scrape]) {
     );
 }
 
-/// Asks until every family has a value.
+/// Scrapes until every family has a sample.
 fn complete(client: &mut Client) -> Scrape {
     let mut missing = Vec::new();
-    let found = wait_for("all families", LIMIT, || {
+    let found = wait_for("all metric families", LIMIT, || {
         let scrape = Scrape::of(client);
         missing = missing_in(&scrape);
         missing.is_empty().then_some(scrape)
     });
     for (family, _) in FAMILIES {
-        assert!(found.helped.contains(family), "{family} isn't explained");
+        assert!(found.helped.contains(family), "{family} has no HELP text");
     }
     found
 }
@@ -259,9 +258,9 @@ fn missing_in(scrape: &Scrape) -> Vec<String> {
     missing.map(|(family, _)| (*family).to_owned()).collect()
 }
 
-/// A client that thinks of something new each time makes no new series.
+/// A client that varies its keys, paths and methods creates no new series.
 #[test]
-fn clients_cannot_multiply_labels() {
+fn clients_cannot_increase_label_cardinality() {
     let cluster = Cluster::start(Options::nodes(1));
     let mut client = cluster.client(1);
     strange(&mut client, "first");
@@ -292,10 +291,10 @@ fn clients_cannot_multiply_labels() {
         .iter()
         .filter(|label| !known.contains(&label.as_str()))
         .collect();
-    assert!(unknown.is_empty(), "labels without a bound: {unknown:?}");
+    assert!(unknown.is_empty(), "unbounded labels: {unknown:?}");
 }
 
-/// One request of each kind, with names of its own.
+/// Sends one request of each kind, using `name` in keys, paths and methods.
 fn strange(client: &mut Client, name: &str) {
     let key = kv::path(&format!("/{name}/key"));
     let value = [("content-type", "text/plain")];
@@ -312,13 +311,13 @@ fn strange(client: &mut Client, name: &str) {
         ("GET", "/metrics".to_owned(), &[]),
     ] {
         let answer = client.request(method, &target, headers, b"x");
-        answer.expect("the node answers");
+        answer.expect("the node responds");
     }
 }
 
 fn series(client: &mut Client) -> BTreeSet<String> {
     let samples = Scrape::of(client).samples.into_iter();
-    // Of HTTP: all others don't depend on what a client says.
+    // Only HTTP metrics depend on client input.
     let http = samples.filter(|sample| sample.name.starts_with("caucus_http_"));
     http.map(|sample| format!("{} {:?}", sample.name, sample.labels))
         .collect()

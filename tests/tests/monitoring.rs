@@ -1,4 +1,5 @@
-//! `deploy/prometheus` and `deploy/grafana` against the real Prometheus: whatever they ask for is there, and a lost node is told of.
+//! Tests `deploy/prometheus` and `deploy/grafana` against a real Prometheus: every queried metric exists, and a node
+//! failure fires an alert.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,20 +14,23 @@ use caucus_tests::{Cluster, Options, ports, say_skipped};
 use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(60);
-/// Only there where TLS is spoken.
+/// The prefix of the metrics that exist only if TLS is enabled.
 const OF_TLS: &str = "caucus_tls_";
-/// How a dashboard writes the time that a rate is taken over, and a choice of nodes.
+/// Substitutions for the dashboard variables: the rate interval and the node selector.
 const VARIABLES: [(&str, &str); 2] = [("$__rate_interval", "1m"), ("$instance", ".*")];
 
 fn deployed(name: &str) -> PathBuf {
     let repository = Path::new(env!("CARGO_MANIFEST_DIR")).parent();
-    repository.expect("it is below").join("deploy").join(name)
+    repository
+        .expect("tests/ is in the repository")
+        .join("deploy")
+        .join(name)
 }
 
 fn is_here(program: &str) -> bool {
     let is_here = finish_if_there(program).is_some();
     if !is_here {
-        say_skipped(&format!("there is no {program}"));
+        say_skipped(&format!("{program} is not installed"));
     }
     is_here
 }
@@ -37,7 +41,7 @@ fn finish_if_there(program: &str) -> Option<Finished> {
 }
 
 #[test]
-fn each_alert_fires_when_it_should_and_not_else() {
+fn each_alert_fires_only_when_expected() {
     if !is_here("promtool") {
         return;
     }
@@ -50,7 +54,7 @@ fn each_alert_fires_when_it_should_and_not_else() {
     }
 }
 
-/// Prometheus, as it scrapes a cluster once a second.
+/// A Prometheus server that scrapes a cluster once per second.
 struct Prometheus {
     client: Client,
     _process: Process,
@@ -68,9 +72,9 @@ impl Prometheus {
                 "static_configs": [{"targets": nodes.collect::<Vec<_>>()}],
             }],
         });
-        // JSON is YAML.
+        // JSON is valid YAML.
         let file = cluster.dir().join("prometheus.yml");
-        std::fs::write(&file, config.to_string()).expect("it can be written");
+        std::fs::write(&file, config.to_string()).expect("failed to write the configuration file");
         let address = format!("127.0.0.1:{}", ports::free_base(1));
         let mut command = Command::new("prometheus");
         command
@@ -93,7 +97,7 @@ impl Prometheus {
         answer.map_or(Value::Null, |answer| answer.json()["data"].clone())
     }
 
-    /// Whether a query has any result.
+    /// Whether a query returns any result.
     fn finds(&mut self, query: &str) -> bool {
         let found = self.ask(&format!("/api/v1/query?query={}", encoded(query)));
         found["result"]
@@ -101,7 +105,7 @@ impl Prometheus {
             .is_some_and(|found| !found.is_empty())
     }
 
-    /// The queries of all rules: of those that record something, and of alerts.
+    /// Returns the queries of the recording rules and of the alerting rules.
     fn rules(&mut self) -> (Vec<String>, Vec<String>) {
         let rules = self.ask("/api/v1/rules");
         let groups = rules["groups"].as_array().expect("groups").iter();
@@ -118,12 +122,13 @@ impl Prometheus {
     }
 }
 
-/// The queries of all panels.
+/// Returns the queries of all dashboard panels.
 fn panels() -> Vec<String> {
     let files = std::fs::read_dir(deployed("grafana/dashboards")).expect("dashboards");
     let mut queries = Vec::new();
     for file in files {
-        let text = std::fs::read_to_string(file.expect("a file").path()).expect("it can be read");
+        let text = std::fs::read_to_string(file.expect("a file").path())
+            .expect("failed to read the dashboard");
         let dashboard: Value = serde_json::from_str(&text).expect("JSON");
         for panel in dashboard["panels"].as_array().expect("panels") {
             for target in panel["targets"].as_array().expect("queries") {
@@ -138,7 +143,7 @@ fn panels() -> Vec<String> {
     queries
 }
 
-/// The metrics that a query names.
+/// Returns the metric names in a query.
 fn metrics(query: &str) -> Vec<&str> {
     let is_word = |c: char| c.is_ascii_alphanumeric() || "_:".contains(c);
     let words = query.split(|c| !is_word(c));
@@ -149,10 +154,10 @@ fn metrics(query: &str) -> Vec<&str> {
     words.filter(is_metric).collect()
 }
 
-/// Names, types and texts are as Prometheus wants them.
+/// Checks that metric names, types and help texts follow the Prometheus conventions.
 fn lint(node: &mut Client) {
     let served = node.request("GET", "/metrics", &[], b"");
-    let served = served.expect("the node answers").text();
+    let served = served.expect("the node responds").text();
     let mut promtool = Command::new("promtool");
     let found = feed(promtool.args(["check", "metrics"]), served.as_bytes());
     found.says(0, &[]);
@@ -171,7 +176,7 @@ fn requests_of_other_protocols(cluster: &Cluster) {
 }
 
 #[test]
-fn prometheus_finds_all_that_is_asked_for_and_tells_of_a_lost_node() {
+fn prometheus_finds_all_queried_metrics_and_alerts_on_node_failure() {
     if !is_here("prometheus") {
         return;
     }
@@ -187,7 +192,7 @@ fn prometheus_finds_all_that_is_asked_for_and_tells_of_a_lost_node() {
     wait_until("all nodes to be scraped", LIMIT, || {
         prometheus.finds("count(up == 1) == 3")
     });
-    wait_until("all rules to be there", LIMIT, || {
+    wait_until("the recording rules to be evaluated", LIMIT, || {
         prometheus.finds("job:caucus_request_duration_seconds:p99_rate5m")
     });
     let (records, alerts) = prometheus.rules();
@@ -203,10 +208,10 @@ fn prometheus_finds_all_that_is_asked_for_and_tells_of_a_lost_node() {
     let down = "ALERTS{alertname='CaucusNodeDown',alertstate='firing'}";
     assert!(!prometheus.finds(down));
     cluster.kill(3);
-    wait_until("a lost node to be told of", LIMIT, || {
+    wait_until("the node-down alert to fire", LIMIT, || {
         prometheus.finds(down)
     });
     cluster.revive(3);
-    wait_until("the alert to end", LIMIT, || !prometheus.finds(down));
+    wait_until("the alert to resolve", LIMIT, || !prometheus.finds(down));
     load.finish();
 }

@@ -1,4 +1,4 @@
-//! Nodes, replicas and groups that come and go under load, by an operator's commands and by themselves.
+//! Adding and removing nodes, replicas and groups under load, both by operator commands and automatically.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -13,12 +13,12 @@ use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// Runs a command on the first three nodes.
+/// Runs a command against the first three nodes.
 fn at(cluster: &Cluster, words: &str) -> Finished {
     by(cluster, 1..=3, words)
 }
 
-/// Runs a command on nodes that stay.
+/// Runs a command against the given nodes, which must remain in the cluster.
 fn by(cluster: &Cluster, nodes: RangeInclusive<u32>, words: &str) -> Finished {
     let urls = nodes.map(|node| format!("http://{}", cluster.address(node)));
     let endpoints = urls.collect::<Vec<_>>().join(",");
@@ -29,7 +29,7 @@ fn shown(cluster: &Cluster, words: &str) -> Value {
     at(cluster, words).json()
 }
 
-/// The nodes with a replica of a group.
+/// Returns the nodes that have a replica of the group.
 fn places(group: &Value) -> Vec<u64> {
     let replicas = group["replicas"].as_array().expect("replicas").iter();
     replicas
@@ -38,23 +38,24 @@ fn places(group: &Value) -> Vec<u64> {
 }
 
 #[test]
-fn replicas_and_nodes_come_and_go_under_load() {
+fn replicas_move_and_nodes_are_removed_under_load() {
     let options = Options::nodes(5)
-        // Longer than a busy machine keeps a node from saying that it lives.
+        // These timeouts exceed the heartbeat delays that a busy machine causes.
         .set("balance.suspect_after_seconds=5")
         .set("balance.dead_after_seconds=10");
     let mut cluster = Cluster::start(options);
     let load = Load::start(&cluster, 3);
     load.await_progress(20, LIMIT);
-    // Where the placement group had another leader as the cluster began, it doesn't know yet what all nodes can do.
-    wait_until("the cluster to use all that its nodes can", LIMIT, || {
+    // If the placement group's leader has changed since bootstrap, the new leader does not know every node's format
+    // level yet.
+    wait_until("the format level upgrade", LIMIT, || {
         at(&cluster, "cluster upgrade").code == Some(0)
     });
 
     let before = places(&shown(&cluster, "group show 1"));
     let free = (1..=5)
         .find(|node| !before.contains(node))
-        .expect("five nodes");
+        .expect("one of the five nodes has no replica of the group");
     let moves = format!("group move-replica 1 --from {} --to {free}", before[0]);
     at(&cluster, &format!("{moves} --wait")).succeeds();
     let after = places(&shown(&cluster, "group show 1"));
@@ -80,13 +81,13 @@ fn replicas_and_nodes_come_and_go_under_load() {
 
     for (change, state) in [("drain", "draining"), ("add", "up")] {
         at(&cluster, &format!("node {change} 4")).succeeds();
-        wait_until("a change of a node to be shown", LIMIT, || {
+        wait_until("the node's new state to be shown", LIMIT, || {
             shown(&cluster, "node show 4")["state"] == json!(state)
         });
     }
     at(&cluster, "node remove 4 --dead").fails(1, &["node_alive"]);
     cluster.kill(4);
-    wait_until("others to have what a dead node had", LIMIT, || {
+    wait_until("the dead node's replicas to be replaced", LIMIT, || {
         shown(&cluster, "node show 4")["replicas"] == json!(0)
     });
     at(&cluster, "node remove 4 --dead --wait").succeeds();
@@ -106,7 +107,7 @@ fn replicas_and_nodes_come_and_go_under_load() {
     });
 }
 
-/// The values that a key gets until it is `null`, by a watch of everything.
+/// Collects the values of a key from a watch until the value is `null`.
 fn follow(mut watching: Messages, key: &str) -> Vec<Value> {
     let mut values = Vec::new();
     loop {
@@ -121,9 +122,9 @@ fn follow(mut watching: Messages, key: &str) -> Vec<Value> {
     }
 }
 
-/// Vnodes move with all that is in them: clients notice nothing.
+/// Vnodes move with all their data, transparently to clients.
 #[test]
-fn groups_come_and_go_under_load() {
+fn groups_are_added_and_removed_under_load() {
     let mut cluster = Cluster::start(Options::nodes(3).set("cluster.groups=2"));
     let load = Load::start(&cluster, 3);
     load.await_progress(20, LIMIT);
@@ -132,7 +133,7 @@ fn groups_come_and_go_under_load() {
     let watcher = std::thread::spawn(|| follow(watching, "/counted"));
     let held = json!({"ttl": 3600, "owner": "me"});
     let held = client.post("/v1/locks/trip/acquire", &held).done();
-    wait_until("the cluster to use all that its nodes can", LIMIT, || {
+    wait_until("the format level upgrade", LIMIT, || {
         at(&cluster, "cluster upgrade").code == Some(0)
     });
     kv::put(&mut client, "/counted", &json!(1));
@@ -144,7 +145,7 @@ fn groups_come_and_go_under_load() {
         let is_even = |group: &&Value| (share(group) * groups as f64 - 1.0).abs() <= 0.05;
         shown["moves"] == json!([]) && all.iter().filter(is_even).count() == groups
     };
-    // What has begun is taken back, and then all begins anew.
+    // Abort the moves in progress, then restart the rebalance.
     at(&cluster, "rebalance abort").succeeds();
     let plan = shown(&cluster, "rebalance plan");
     let held_up = plan["waits_for"].as_str().unwrap_or("nothing");
@@ -159,9 +160,7 @@ fn groups_come_and_go_under_load() {
     cluster.kill(3);
     load.await_progress(20, LIMIT);
     cluster.revive(3);
-    wait_until("four groups to have their share", LIMIT, || {
-        have(&cluster, 4)
-    });
+    wait_until("four groups to be balanced", LIMIT, || have(&cluster, 4));
     kv::put(&mut client, "/counted", &json!(2));
     load.await_progress(20, LIMIT);
 
@@ -175,16 +174,17 @@ fn groups_come_and_go_under_load() {
     at(&cluster, "group remove 1").succeeds();
     at(&cluster, "rebalance resume").succeeds();
     at(&cluster, "vnode move 70000 --to 2").fails(1, &["vnode_not_found"]);
-    wait_until("three groups to have their share", LIMIT, || {
-        have(&cluster, 3)
-    });
+    wait_until("three groups to be balanced", LIMIT, || have(&cluster, 3));
     plans_are_applied_and_taken_back(&cluster);
     at(&cluster, "rebalance pause").succeeds();
     a_watch_of_one_group_follows_its_key(&cluster, &mut client);
     kv::put(&mut client, "/counted", &json!(3));
     load.await_progress(20, LIMIT);
     kv::put(&mut client, "/counted", &Value::Null);
-    assert_eq!(watcher.join().expect("a watch that goes on"), [1, 2, 3]);
+    assert_eq!(
+        watcher.join().expect("the watch was interrupted"),
+        [1, 2, 3]
+    );
     for ledger in load.finish() {
         ledger.check(&mut client, "node 1");
     }
@@ -192,7 +192,7 @@ fn groups_come_and_go_under_load() {
     assert_eq!(shown["holders"][0]["token"], held["token"]);
 }
 
-/// Of three groups with their share, which are 2, 3 and 4.
+/// Applies and undoes rebalance plans. Expects the balanced groups 2, 3 and 4.
 fn plans_are_applied_and_taken_back(cluster: &Cluster) {
     let vnodes = |group: u32| {
         let listed = shown(cluster, &format!("vnode list --group {group}"));
@@ -207,7 +207,7 @@ fn plans_are_applied_and_taken_back(cluster: &Cluster) {
     let held_up = plan["waits_for"].as_str().unwrap_or("nothing");
     assert!(held_up.contains("caucus rebalance apply"), "{plan}");
     let file = tempfile::NamedTempFile::new().expect("a file");
-    std::fs::write(file.path(), plan.to_string()).expect("it can be written");
+    std::fs::write(file.path(), plan.to_string()).expect("failed to write the plan");
     let (before, apply) = (
         vnodes(3).len(),
         format!("rebalance apply {}", file.path().display()),
@@ -219,14 +219,14 @@ fn plans_are_applied_and_taken_back(cluster: &Cluster) {
     assert_eq!(vnodes(3).len(), before);
     at(cluster, "rebalance apply --wait").succeeds();
     assert!(vnodes(3).len() < before);
-    wait_until("requests to be told of", LIMIT, || {
+    wait_until("the request rates to be reported", LIMIT, || {
         let busiest = shown(cluster, "top --by vnode")[0]["writes_per_s"].clone();
         busiest.as_f64().is_some_and(|writes| writes > 0.0)
     });
     assert_eq!(shown(cluster, "top").as_array().map(Vec::len), Some(3));
 }
 
-/// It begins anew in the group that has got the key. The groups are 2, 3 and 4.
+/// A single-group watch resumes in the group that its key moves to. Expects the groups 2, 3 and 4.
 fn a_watch_of_one_group_follows_its_key(cluster: &Cluster, client: &mut Client) {
     kv::put(client, "/followed", &json!(0));
     let watch = "/v1/watch?key=/followed&order=group";
@@ -240,11 +240,14 @@ fn a_watch_of_one_group_follows_its_key(cluster: &Cluster, client: &mut Client) 
         at(cluster, &moves).succeeds();
     }
     kv::put(client, "/followed", &Value::Null);
-    assert_eq!(watcher.join().expect("a watch that goes on"), [1, 2, 3]);
+    assert_eq!(
+        watcher.join().expect("the watch was interrupted"),
+        [1, 2, 3]
+    );
 }
 
 #[test]
-fn none_of_the_first_nodes_has_to_stay() {
+fn all_initial_nodes_can_be_replaced() {
     const STAY: RangeInclusive<u32> = 4..=6;
     let mut cluster = Cluster::start(Options::nodes(3));
     for expected in STAY {
@@ -257,13 +260,13 @@ fn none_of_the_first_nodes_has_to_stay() {
     let watcher = std::thread::spawn(|| follow(watching, "/counted"));
     let held = json!({"ttl": 3600, "owner": "me"});
     let held = client.post("/v1/locks/trip/acquire", &held).done();
-    wait_until("the cluster to use all that its nodes can", LIMIT, || {
+    wait_until("the format level upgrade", LIMIT, || {
         by(&cluster, STAY, "cluster upgrade").code == Some(0)
     });
     let leader = |cluster: &Cluster| by(cluster, STAY, "group show 0").json()["leader"].clone();
     by(&cluster, STAY, "group add-replica 0 --on 4 --wait").succeeds();
     by(&cluster, STAY, "group transfer-leader 0 --to 4").succeeds();
-    wait_until("a node that joined to grant revisions", LIMIT, || {
+    wait_until("a joined node to lead the placement group", LIMIT, || {
         leader(&cluster) == json!(4)
     });
     by(&cluster, STAY, "group remove-replica 0 --on 1 --wait").succeeds();
@@ -275,7 +278,7 @@ fn none_of_the_first_nodes_has_to_stay() {
             _ => format!("node drain {leaves}"),
         };
         by(&cluster, STAY, &goes).succeeds();
-        // On the way of its replicas to other nodes.
+        // Kill a node while the leaving node's replicas are moving.
         let dies = [4, 6][leaves as usize % 2];
         cluster.kill(dies);
         load.await_progress(5, LIMIT);
@@ -286,11 +289,14 @@ fn none_of_the_first_nodes_has_to_stay() {
         load.await_progress(5, LIMIT);
     }
     kv::put(&mut client, "/counted", &Value::Null);
-    assert_eq!(watcher.join().expect("a watch that goes on"), [1, 2, 3]);
+    assert_eq!(
+        watcher.join().expect("the watch was interrupted"),
+        [1, 2, 3]
+    );
     let placement = places(&by(&cluster, STAY, "group show 0").json());
     assert_eq!(placement.iter().sum::<u64>(), 4 + 5 + 6, "{placement:?}");
     let ledgers = load.finish();
-    // The addresses that they were started with are those of nodes that have gone.
+    // The seed addresses of these nodes all belong to removed nodes.
     STAY.for_each(|node| cluster.kill(node));
     for node in STAY {
         cluster.try_revive(node);

@@ -1,22 +1,25 @@
-//! The API's description against a living node: `schemathesis` sends requests that it makes from it, good ones and bad
-//! ones, and no answer may be one that the description doesn't allow.
+//! Checks a running node against the OpenAPI specification. `schemathesis` generates valid and invalid requests from
+//! the specification, and every response must conform to it.
 
 use std::process::Command;
 
 use caucus_tests::{Cluster, Options, say_skipped, sources};
 
-/// Of `tests/openapi/check`: there is no schemathesis.
+/// The exit code of `tests/openapi/check` when schemathesis is unavailable.
 const MISSING: i32 = 77;
 
 #[test]
-fn answers_are_as_described() {
+fn responses_conform_to_the_openapi_specification() {
     let cluster = Cluster::start(Options::nodes(1));
     let check = sources::root().join("tests/openapi/check");
     let url = format!("http://{}", cluster.address(1));
-    let done = Command::new(check).arg(url).output().expect("it starts");
+    let done = Command::new(check)
+        .arg(url)
+        .output()
+        .expect("failed to start the script");
     let said = String::from_utf8_lossy(&done.stdout);
     match done.status.code() {
-        Some(MISSING) => say_skipped("schemathesis can't be installed"),
+        Some(MISSING) => say_skipped("schemathesis cannot be installed"),
         code => assert_eq!(code, Some(0), "{said}"),
     }
 }

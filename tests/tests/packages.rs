@@ -1,5 +1,5 @@
-//! The main job on real input: the machine's package database goes into a cluster over HTTP, a node is
-//! killed halfway, and everything is there afterwards.
+//! An end-to-end test with real data: the host's package database is imported over HTTP, a node is killed halfway, and
+//! every record must be present afterwards.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -19,7 +19,11 @@ fn the_package_database_survives_a_killed_node_and_a_restart() {
         say_skipped(&format!("this machine has no {}", packages::STATUS));
         return;
     };
-    assert!(records.len() > 50, "{} packages are no test", records.len());
+    assert!(
+        records.len() > 50,
+        "{} packages are too few for the test",
+        records.len()
+    );
     let mut cluster = Cluster::start(Options::nodes(3));
     import_while_a_node_dies(&mut cluster, &records);
     for node in [2, 3] {
@@ -33,7 +37,7 @@ fn the_package_database_survives_a_killed_node_and_a_restart() {
     check_export(&cluster, &records);
 }
 
-/// The import reads from a pipe, so that the test decides what is halfway.
+/// The import reads from a pipe, so that the test controls the halfway point.
 fn import_while_a_node_dies(cluster: &mut Cluster, records: &BTreeMap<String, Value>) {
     let lines: Vec<String> = records
         .iter()
@@ -45,23 +49,27 @@ fn import_while_a_node_dies(cluster: &mut Cluster, records: &BTreeMap<String, Va
     let (reader, mut writer) = std::io::pipe().expect("a pipe");
     command.stdin(Stdio::from(reader));
     let mut import = Process::start(command, cluster.dir(), "import");
-    // What the import has read but not sent yet must not be all of the first half.
+    // The import must have sent part of the first half, not merely buffered it.
     let early = records
         .keys()
         .nth(first.len() / 4)
-        .expect("there are many")
+        .expect("there are enough records")
         .clone();
-    first
-        .iter()
-        .for_each(|line| writer.write_all(line.as_bytes()).expect("the import reads"));
+    first.iter().for_each(|line| {
+        writer
+            .write_all(line.as_bytes())
+            .expect("failed to write to the import")
+    });
     let mut client = cluster.client(2);
     wait_until("the first records to arrive", IMPORT_LIMIT, || {
         kv::get(&mut client, &early).is_some()
     });
     cluster.kill(1);
-    second
-        .iter()
-        .for_each(|line| writer.write_all(line.as_bytes()).expect("the import reads"));
+    second.iter().for_each(|line| {
+        writer
+            .write_all(line.as_bytes())
+            .expect("failed to write to the import")
+    });
     drop(writer);
     let code = import.wait(IMPORT_LIMIT);
     assert_eq!(code, Some(0), "{}", import.stderr());
@@ -69,7 +77,7 @@ fn import_while_a_node_dies(cluster: &mut Cluster, records: &BTreeMap<String, Va
     assert!(import.stderr().contains(&said), "{}", import.stderr());
 }
 
-/// Every record by itself and in a listing, from one node.
+/// Checks every record through one node, both individually and in a listing.
 fn check(cluster: &Cluster, node: u32, records: &BTreeMap<String, Value>) {
     let mut client = cluster.client(node);
     for (key, value) in records {
@@ -88,11 +96,11 @@ fn check(cluster: &Cluster, node: u32, records: &BTreeMap<String, Value>) {
     assert_eq!(listed.len(), expected.len(), "node {node}");
     assert!(
         listed == expected,
-        "node {node} lists other records, or in another order"
+        "node {node} lists different records or a different order"
     );
 }
 
-/// `export` writes what `import` read.
+/// Checks that `export` returns the records that `import` read.
 fn check_export(cluster: &Cluster, records: &BTreeMap<String, Value>) {
     let endpoints = cluster.endpoints();
     let export = run(&format!(
@@ -100,7 +108,7 @@ fn check_export(cluster: &Cluster, records: &BTreeMap<String, Value>) {
     ));
     assert_eq!(export.code, Some(0), "{}", export.stderr);
     let lines = export.stdout.lines().map(|line| {
-        let mut line: Value = serde_json::from_str(line).expect("a line of JSON");
+        let mut line: Value = serde_json::from_str(line).expect("each line is JSON");
         let key = line["key"].as_str().expect("a key").to_owned();
         (key, line["value"].take())
     });

@@ -1,10 +1,9 @@
-//! The bugs that tests are tested with, and the places at which nodes fail: each is in the code, and none in what
-//! is shipped.
+//! Every planted bug and fail point appears in the source, and none appears in the release binary.
 
 use caucus_tests::process;
 use caucus_tests::sources;
 
-/// In the binary in any case: a look that finds nothing else finds this.
+/// A string that every binary contains, which proves that the search works.
 const IN_ANY_BINARY: &str = "the Raft log cannot be synced";
 
 fn names() -> impl Iterator<Item = &'static str> {
@@ -13,17 +12,20 @@ fn names() -> impl Iterator<Item = &'static str> {
 }
 
 #[test]
-fn the_shipped_binary_has_no_planted_bug() {
-    let binary = std::fs::read(process::shipped()).expect("it is built");
+fn release_binary_has_no_planted_bug() {
+    let binary = std::fs::read(process::shipped()).expect("failed to read the release binary");
     let text = String::from_utf8_lossy(&binary);
-    assert!(text.contains(IN_ANY_BINARY), "no text is found in it");
+    assert!(
+        text.contains(IN_ANY_BINARY),
+        "the control string was not found in the binary"
+    );
     let mut found: Vec<&str> = names().collect();
     found.retain(|name| text.contains(name));
     assert!(found.is_empty(), "planted in the binary: {found:?}");
 }
 
 #[test]
-fn each_planted_bug_is_in_the_code_of_the_product() {
+fn each_planted_bug_appears_in_the_product_source() {
     let product: Vec<_> = sources::rust()
         .into_iter()
         .filter(|source| !source.path.starts_with("tests/"))
@@ -34,5 +36,8 @@ fn each_planted_bug_is_in_the_code_of_the_product() {
         let asked = format!("planted::{constant}");
         !product.iter().any(|source| source.text.contains(&asked))
     });
-    assert!(missing.is_empty(), "planted nowhere: {missing:?}");
+    assert!(
+        missing.is_empty(),
+        "not used in the product source: {missing:?}"
+    );
 }

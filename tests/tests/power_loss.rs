@@ -1,6 +1,6 @@
-//! Nodes lose power: what they had not synced is gone from their files. Nothing that was acknowledged is.
+//! Power loss: nodes lose the data that they had not synced, but no acknowledged write is lost.
 //!
-//! The engine alone is put to the same test in `shard/engine/tests/crash_recovery`.
+//! `shard/engine/tests/crash_recovery` tests the same for the engine alone.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
@@ -19,11 +19,11 @@ use serde_json::{Value, json};
 
 const WRITERS: usize = 6;
 const LIMIT: Duration = Duration::from_secs(90);
-/// All nodes lose power this often, which makes three crash points each.
+/// The number of cluster-wide power losses. Each one gives three crash points.
 const ROUNDS: u64 = 6;
-/// The same for a cluster of which many are tried.
+/// The number of power losses for each cluster of the soak test.
 const SOAK_ROUNDS: u64 = 12;
-/// Steps that make tables of the state, end a write-ahead log, or purge.
+/// The file operations that create SST files, rotate a WAL or purge one.
 const STEPS: [(Call, &str); 5] = [
     (Call::Create, ".sst"),
     (Call::Sync, ".sst"),
@@ -31,12 +31,12 @@ const STEPS: [(Call, &str); 5] = [
     (Call::Create, ".log"),
     (Call::Remove, ".log"),
 ];
-/// Of one value.
+/// The size of one filler value.
 const FILLING_BYTES: usize = 32 << 10;
-/// Revisions that a compaction leaves.
+/// The number of revisions that a compaction retains.
 const KEPT: u64 = 20;
 
-/// Small buffers, so that tables are written too.
+/// Returns options with small write buffers, so that SST files are written too.
 fn options(nodes: u32) -> Options {
     Options::nodes(nodes)
         .power()
@@ -44,7 +44,7 @@ fn options(nodes: u32) -> Options {
         .set("storage.write_buffers_bytes=1048576")
 }
 
-/// The same, and logs are purged again and again.
+/// Like `options`, but also purges the Raft logs frequently.
 fn purging() -> Options {
     options(3)
         .set("raft.log_bytes_max=1048576")
@@ -60,7 +60,7 @@ fn check_all(cluster: &Cluster, ledgers: &[Ledger]) {
     }
 }
 
-/// All that was acknowledged is there, and no replica differs.
+/// Asserts that every acknowledged write is present and that all replicas are identical.
 fn check_in_the_end(cluster: &Cluster, load: Load) {
     check_all(cluster, &load.finish());
     let address = |node| (node, cluster.peer_address(node));
@@ -68,7 +68,7 @@ fn check_in_the_end(cluster: &Cluster, load: Load) {
     replicas::agree("dev", &mut cluster.client(1), &addresses);
 }
 
-/// Power goes and comes under load, at moments that the seed gives.
+/// Cuts and restores power repeatedly under load, at times derived from the seed.
 fn lives(cluster: &mut Cluster, rounds: u64, seed: u64, mut after: impl FnMut(&Cluster)) {
     let mut random = Random::nth(seed, 0);
     let load = Load::start(cluster, WRITERS);
@@ -85,7 +85,7 @@ fn lives(cluster: &mut Cluster, rounds: u64, seed: u64, mut after: impl FnMut(&C
     }
     load.await_progress(10, LIMIT);
     check_in_the_end(cluster, load);
-    assert!(all.files > 0, "no file has lost anything: {all:?}");
+    assert!(all.files > 0, "no file lost any data: {all:?}");
 }
 
 #[test]
@@ -94,10 +94,10 @@ fn all_nodes_lose_power_under_load() {
     lives(&mut cluster, ROUNDS, 1, |_| {});
 }
 
-/// All lose power as soon as one of them is at a step.
+/// Cuts power to all nodes as soon as one of them reaches the given file operation.
 fn lose_power_at((call, part): (Call, &str), cluster: &mut Cluster, random: &mut Random) {
     let armed = cluster.power().die_at(call, part, 1 + random.below(4));
-    armed.expect("the test's directory can be written");
+    armed.expect("the test directory is writable");
     wait_until(&format!("{call:?} of {part}"), LIMIT, || {
         cluster.nodes().any(|node| !cluster.is_up(node))
     });
@@ -107,9 +107,9 @@ fn lose_power_at((call, part): (Call, &str), cluster: &mut Cluster, random: &mut
     cluster.up();
 }
 
-/// The log must have what the state hasn't flushed: that is gone then.
+/// Unflushed state is lost, so the Raft log must still contain its entries.
 #[test]
-fn all_nodes_lose_power_in_a_flush() {
+fn all_nodes_lose_power_during_a_flush() {
     let mut cluster = Cluster::start(purging());
     let mut random = Random::nth(6, 0);
     let load = Load::start(&cluster, WRITERS);
@@ -122,10 +122,10 @@ fn all_nodes_lose_power_in_a_flush() {
     check_in_the_end(&cluster, load);
 }
 
-/// One cluster after the other, for `SOAK_SECONDS`; the first has the seed `SOAK_SEED`, each further one the next. Power
-/// goes at any moment, or at a step of a flush.
+/// Tests clusters in sequence for `SOAK_SECONDS`, with consecutive seeds starting at `SOAK_SEED`. Power is cut at a
+/// random time or at a step of a flush.
 #[test]
-#[ignore = "takes as long as it is told to"]
+#[ignore = "runs for SOAK_SECONDS"]
 fn soak() {
     let number = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
     let time = Duration::from_secs(number("SOAK_SECONDS").unwrap_or(1));
@@ -139,7 +139,7 @@ fn soak() {
         seed += 1;
     }
     let losses = (seed - first) * SOAK_ROUNDS;
-    eprintln!("{losses} losses of power, seeds {first} to {}", seed - 1);
+    eprintln!("{losses} power losses, seeds {first} to {}", seed - 1);
     assert!(failed.is_empty(), "seeds that failed: {failed:?}");
 }
 
@@ -178,16 +178,16 @@ fn each_node_loses_power_in_turn() {
     check_in_the_end(&cluster, load);
 }
 
-/// B2: who has no majority to wait for waits for his own disk.
+/// B2: a replica that has no peers to wait for must wait for its own fsync.
 #[test]
-fn b2_a_group_of_one_replica_loses_power_after_it_acknowledged() {
+fn b2_single_replica_keeps_acknowledged_writes_after_power_loss() {
     let mut cluster = Cluster::start(options(1));
     lives(&mut cluster, ROUNDS, 3, |_| {});
 }
 
-/// B3: neither the revision nor what was compacted goes back, and no key is lost.
+/// B3: neither the current revision nor the compacted revision decreases, and no key is lost.
 #[test]
-fn b3_power_loss_in_compactions_takes_no_revision_back() {
+fn b3_power_loss_during_compaction_does_not_roll_back_revisions() {
     let mut cluster = Cluster::start(options(1));
     let compactions = Compactions::start(&cluster);
     lives(&mut cluster, ROUNDS, 4, |cluster| {
@@ -195,11 +195,11 @@ fn b3_power_loss_in_compactions_takes_no_revision_back() {
         let told = compactions.told();
         let put = kv::put(&mut client, "/compact/b", &json!("after"));
         assert!(revision(&put) > told.revision, "{put} after {told:?}");
-        // One before what was compacted.
+        // Read the revision just below the compacted revision.
         if let Some(gone) = told.compacted.checked_sub(1).filter(|gone| *gone > 0) {
             let target = format!("{}?revision={gone}", kv::path("/compact/a"));
             let old = client.request("GET", &target, &[], b"");
-            let old = old.expect("the node answers");
+            let old = old.expect("the node responds");
             assert_eq!(old.status, 410, "{told:?}: {}", old.text());
         }
     });
@@ -211,7 +211,7 @@ fn revision(answer: &Value) -> u64 {
     answer["revision"].as_u64().expect("a number")
 }
 
-/// The answers so far.
+/// The results that the cluster has acknowledged so far.
 #[derive(Debug, Clone, Copy, Default)]
 struct Told {
     revision: u64,
@@ -219,7 +219,7 @@ struct Told {
     defragmented: u64,
 }
 
-/// One who writes large values, so that there is something to flush.
+/// A background writer of large values, which forces flushes.
 struct Filling {
     stop: Arc<AtomicBool>,
     worker: Option<JoinHandle<()>>,
@@ -231,7 +231,7 @@ impl Filling {
         let mut client = cluster.client(1);
         let worker = std::thread::spawn({
             let stop = Arc::clone(&stop);
-            // It doesn't compress to nothing.
+            // Random data does not compress well.
             let mut random = Random::nth(7, 0);
             move || {
                 while !stop.load(Ordering::Relaxed) {
@@ -254,12 +254,12 @@ impl Drop for Filling {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         let ended = self.worker.take().map(JoinHandle::join);
-        // While the test fails, its own panic says more.
+        // If the test is already failing, its own panic is more informative.
         assert!(std::thread::panicking() || matches!(ended, Some(Ok(()))));
     }
 }
 
-/// One who writes, lets go of the past and rewrites the database, all the time.
+/// A background client that writes, compacts and defragments continuously.
 struct Compactions {
     told: Arc<Mutex<Told>>,
     stop: Arc<AtomicBool>,
@@ -285,20 +285,21 @@ impl Compactions {
     }
 
     fn told(&self) -> Told {
-        *self.told.lock().expect("nobody panics with it")
+        *self.told.lock().expect("the mutex is not poisoned")
     }
 
     fn finish(self) -> Told {
         self.stop.store(true, Ordering::Relaxed);
-        self.worker.join().expect("it doesn't panic");
-        *self.told.lock().expect("nobody panics with it")
+        self.worker.join().expect("the worker panicked");
+        *self.told.lock().expect("the mutex is not poisoned")
     }
 }
 
-/// None if the node didn't answer, or not with yes.
+/// Runs one round of write, compaction and defragmentation. Returns `None` if the node did not respond or rejected the
+/// write.
 fn compact(client: &mut Client, told: &Mutex<Told>) -> Option<()> {
     let note =
-        |change: &dyn Fn(&mut Told)| change(&mut told.lock().expect("nobody panics with it"));
+        |change: &dyn Fn(&mut Told)| change(&mut told.lock().expect("the mutex is not poisoned"));
     let put = kv::put_once(client, "/compact/a", &json!("again"), &[]).ok()?;
     let written = [200, 201]
         .contains(&put.status)
@@ -321,16 +322,19 @@ fn compact(client: &mut Client, told: &Mutex<Told>) -> Option<()> {
     Some(())
 }
 
-/// Planted: syncs of the write-ahead log are left out. The synced marks tell, and the nodes refuse; without the marks
-/// what was acknowledged is lost, and the check says so.
+/// Injects a fault that skips the fsyncs of the WAL. The sync markers reveal the loss, and the nodes quarantine their
+/// replicas. Without the markers, acknowledged writes are lost and the checker detects it.
 #[test]
-fn syncs_that_are_left_out_are_found_out() {
-    // With large buffers there is one write-ahead log, of which RocksDB itself can't know how long it was.
+fn skipped_fsyncs_are_detected() {
+    // With large write buffers there is only one WAL, and RocksDB cannot know how long it was.
     let planted = Options::nodes(3).power().env(variable::LIE, ".log");
     let mut cluster = Cluster::start(planted);
-    // With this they can start again; it is the acknowledged writes that were never synced.
+    // Make the initial files durable so that the nodes can restart. Only the acknowledged writes are never synced.
     let data = cluster.dir().join("data");
-    cluster.power().settle_all(&data).expect("it is there");
+    cluster
+        .power()
+        .settle_all(&data)
+        .expect("the data directory exists");
     let marks: Vec<PathBuf> = cluster
         .nodes()
         .map(|node| cluster.node_dir(node).join("SYNCED"))
@@ -343,7 +347,7 @@ fn syncs_that_are_left_out_are_found_out() {
     let before: Vec<_> = marks.iter().map(written).collect();
     let load = Load::start(&cluster, WRITERS);
     load.await_progress(20, LIMIT);
-    wait_until("the marks to be written", LIMIT, || {
+    wait_until("the sync markers to be written", LIMIT, || {
         marks
             .iter()
             .map(written)
@@ -355,15 +359,15 @@ fn syncs_that_are_left_out_are_found_out() {
     cluster.lose_power(Loss::Bytes, &mut Random::new(5));
 
     let dev = cluster.try_up();
-    wait_until("replicas to be in doubt", LIMIT, || {
+    wait_until("replicas to be quarantined", LIMIT, || {
         dev.stderr().contains("is in doubt")
     });
     cluster.kill_all();
 
     marks
         .iter()
-        .for_each(|mark| std::fs::remove_file(mark).expect("it is there"));
+        .for_each(|mark| std::fs::remove_file(mark).expect("the sync marker exists"));
     cluster.up();
     let found = catch_unwind(AssertUnwindSafe(|| check_all(&cluster, &ledgers)));
-    assert!(found.is_err(), "all acknowledged writes are there");
+    assert!(found.is_err(), "the checker found no lost write");
 }

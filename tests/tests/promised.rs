@@ -1,8 +1,8 @@
-//! Options that were there once stay where they were.
+//! Released command-line options remain available on the same commands.
 
 use caucus_tests::process::run;
 
-/// A command and one of its options a line, as they were released.
+/// The released options, with one command and option per line.
 const OPTIONS: &str = include_str!("promised/options.txt");
 
 #[test]
@@ -12,7 +12,7 @@ fn every_option_is_in_the_help_of_its_command() {
         .filter_map(|line| match line.rsplit_once(' ') {
             Some((command, option)) if option.starts_with("--") => Some((command, option)),
             _ if line.starts_with("--") => Some(("", line)),
-            // A command by itself.
+            // The line names a command without an option.
             _ => None,
         })
         .collect();

@@ -1,4 +1,4 @@
-//! Services, members, barriers and counters through the front door, by real processes.
+//! End-to-end tests of services, members, barriers and counters over HTTP.
 
 use caucus_tests::http::Client;
 use caucus_tests::json::{assert_fields, count, fields};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 #[test]
-fn services_come_live_and_go() {
+fn service_instance_lifecycle() {
     let cluster = Cluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     let mut seen = Messages::open(&cluster.address(2), "/v1/services/web/watch");
@@ -63,7 +63,7 @@ fn services_come_live_and_go() {
     bad_instances(&mut client);
 }
 
-/// Without a sign of life it is critical first, and then it has gone.
+/// Without heartbeats, an instance first becomes critical and is then removed.
 fn dies_slowly(seen: &mut Messages) {
     let statuses = |seen: &mut Messages| {
         let message = seen.expect_next();
@@ -82,7 +82,7 @@ fn dies_slowly(seen: &mut Messages) {
         }
         last = next;
         if order.len() == 1 && last.is_none() {
-            // Before it was registered.
+            // This message predates the registration.
             order.clear();
             last = Some(String::new());
         }
@@ -114,7 +114,7 @@ fn bad_instances(client: &mut Client) {
     }
 }
 
-/// Answers every request with a status, until the process ends.
+/// Responds to every request with the current `status` until the process exits. Returns the port.
 fn serve(status: Arc<AtomicU16>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("an address").port();
@@ -129,9 +129,9 @@ fn serve(status: Arc<AtomicU16>) -> u16 {
     port
 }
 
-/// The nodes check, and go on when the one that did is killed.
+/// The nodes run health checks, and the checks continue after the checking node is killed.
 #[test]
-fn nodes_check_instances() {
+fn health_checks_survive_node_failure() {
     let mut cluster = Cluster::start(Options::nodes(3));
     let mut client = cluster.client(3);
     let answers = Arc::new(AtomicU16::new(200));
@@ -151,7 +151,7 @@ fn nodes_check_instances() {
             .put(&format!("/v1/services/checked/{id}"), body)
             .done();
     }
-    // `why`: what its note has.
+    // `why` is the text that the instance's note must contain.
     let mut becomes = |id: &str, status: &str, why: &str| {
         wait_until(&format!("{id} is {status}: {why}"), LIMIT, || {
             let target = format!("/v1/services/checked/{id}");
@@ -206,7 +206,7 @@ fn members_join_in_order() {
         .done();
     let told = seen.expect_next();
     assert_fields(&told, &json!({"event": "changed", "metadata": "new"}));
-    // Another one than that which joined then.
+    // The join revision belongs to a different member.
     let stale = format!("/v1/members/db/m1?joined={}", joined[0]["joined"]);
     let stale = client.delete(&stale);
     assert_eq!(stale.problem_code(), "member_not_found");
@@ -215,7 +215,7 @@ fn members_join_in_order() {
     leaves_by_itself(&mut client, &mut seen);
 }
 
-/// Its time is over.
+/// A member leaves when its TTL expires.
 fn leaves_by_itself(client: &mut Client, seen: &mut Messages) {
     let brief = client.post("/v1/members/db", &json!({"ttl": 1}));
     let brief = brief.json();
@@ -262,7 +262,10 @@ fn single(cluster: &Cluster, client: &mut Client) {
     assert!(waiting.iter().all(|answers| answers.try_recv().is_err()));
     client.delete("/v1/barriers/b").done();
     for answers in waiting {
-        answers.recv_timeout(LIMIT).expect("an answer").done();
+        answers
+            .recv_timeout(LIMIT)
+            .expect("the waiter is released")
+            .done();
     }
 }
 
@@ -273,14 +276,14 @@ fn double(cluster: &Cluster, client: &mut Client) {
         let first: Vec<_> = (1..=2)
             .map(|node| cluster.client(node).post_beside(target, ask.clone()))
             .collect();
-        wait_until("two are in", LIMIT, || {
+        wait_until("two parties to enter", LIMIT, || {
             client.get("/v1/barriers/d").done()["parties"] == json!(2)
         });
         assert!(first.iter().all(|answers| answers.try_recv().is_err()));
         let third = cluster.client(3).post_beside(target, ask.clone());
         let mut parties = Vec::new();
         for answers in first.iter().chain([&third]) {
-            let entered = answers.recv_timeout(LIMIT).expect("an answer");
+            let entered = answers.recv_timeout(LIMIT).expect("the party enters");
             entered.done();
             parties.push(entered.json());
         }
@@ -291,22 +294,25 @@ fn double(cluster: &Cluster, client: &mut Client) {
             .iter()
             .map(|party| cluster.client(1).post_beside(leave, party.clone()))
             .collect();
-        wait_until("one is in still", LIMIT, || {
+        wait_until("one party to remain", LIMIT, || {
             client.get("/v1/barriers/d").done()["parties"] == json!(1)
         });
         assert!(leaving.iter().all(|answers| answers.try_recv().is_err()));
         client.post(leave, &parties[2]).done();
         for answers in leaving {
-            answers.recv_timeout(LIMIT).expect("an answer").done();
+            answers
+                .recv_timeout(LIMIT)
+                .expect("the party leaves")
+                .done();
         }
         let again = client.post(leave, &parties[2]);
         assert_eq!(again.problem_code(), "not_held");
     }
-    // Who gives up isn't counted.
+    // A party that times out is not counted.
     let few = json!({"parties": 2, "wait": 0.2});
     let late = client.post("/v1/barriers/d/enter", &few);
     assert_eq!(late.problem_code(), "not_acquired");
-    wait_until("it has left", LIMIT, || {
+    wait_until("the timed-out party to be removed", LIMIT, || {
         client.get("/v1/barriers/d").done()["parties"] == json!(0)
     });
     let bad = client.post("/v1/barriers/d/enter", &json!({"parties": 0}));
@@ -314,7 +320,7 @@ fn double(cluster: &Cluster, client: &mut Client) {
 }
 
 fn counters(cluster: &Cluster, client: &mut Client) {
-    // Without gaps, whoever takes them.
+    // The numbers have no gaps, whichever client takes them.
     let takers: Vec<_> = (0..4)
         .map(|n| {
             let mut client = cluster.client(n % 3 + 1);

@@ -1,4 +1,4 @@
-//! Nodes that are restarted in turn, as for an upgrade: nobody outside notices.
+//! A rolling restart, as in an upgrade, is transparent to clients.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,16 +13,16 @@ use caucus_tests::wait::wait_until;
 const CUSTOMERS: usize = 6;
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Clients that ask all the time, each by one connection, which it leaves when it is told to.
+/// Clients that send requests continuously. Each uses one connection until the server sends `Connection: close`.
 struct Customers<'a> {
     addresses: &'a [String],
     is_over: AtomicBool,
-    /// Writes that were answered, of each.
+    /// The number of acknowledged writes of each client.
     answered: Vec<AtomicU64>,
 }
 
 impl Customers<'_> {
-    /// Writes and reads until it is over; any failed request is an error.
+    /// Writes and reads until stopped. Any failed request is an error.
     fn ask(&self, number: usize) -> Result<(), String> {
         let mut at = number;
         let mut open: Option<Connection> = None;
@@ -33,7 +33,7 @@ impl Customers<'_> {
                     at += 1;
                     match Connection::open(self.address(at)) {
                         Ok(connection) => connection,
-                        // It is down: the next one.
+                        // The node is down, so try the next one.
                         Err(_) => continue,
                     }
                 }
@@ -59,7 +59,7 @@ impl Customers<'_> {
         &self.addresses[at % self.addresses.len()]
     }
 
-    /// Whether the connection is to be left.
+    /// Checks a response and returns whether the server is closing the connection.
     fn check(&self, at: usize, what: &str, answer: io::Result<Answer>) -> Result<bool, String> {
         let answer = answer.map_err(|error| format!("{what} at {}: {error}", self.address(at)))?;
         match answer.status {
@@ -75,7 +75,7 @@ impl Customers<'_> {
                 .map(|count| count.load(Ordering::Relaxed))
         };
         let goal: Vec<u64> = now().map(|count| count + 30).collect();
-        wait_until("progress of all customers", LIMIT, || {
+        wait_until("all clients to make progress", LIMIT, || {
             self.is_over.load(Ordering::Relaxed) || now().zip(&goal).all(|(now, goal)| now >= *goal)
         });
     }
@@ -108,7 +108,7 @@ fn a_rolling_restart_fails_no_request_and_loses_no_event() {
             let customers = &customers;
             scope.spawn(move || {
                 let asked = customers.ask(number);
-                // Nobody waits for the progress of one that has failed.
+                // Stop the test instead of waiting for a failed client to make progress.
                 customers
                     .is_over
                     .fetch_or(asked.is_err(), Ordering::Relaxed);
@@ -124,7 +124,9 @@ fn a_rolling_restart_fails_no_request_and_loses_no_event() {
         }
         customers.await_progress();
         customers.is_over.store(true, Ordering::Relaxed);
-        let asked = asking.into_iter().map(|one| one.join().expect("no panic"));
+        let asked = asking
+            .into_iter()
+            .map(|one| one.join().expect("a client panicked"));
         asked.filter_map(Result::err).collect()
     });
     assert!(failed.is_empty(), "{failed:#?}");

@@ -1,4 +1,4 @@
-//! Routing rules: changed while a cluster serves, and refused where keys would be lost by it.
+//! Routing rules can change while the cluster is serving. A change that would make keys unreachable is rejected.
 
 use caucus_tests::http::Client;
 use caucus_tests::process::run;
@@ -6,7 +6,7 @@ use caucus_tests::stream::Messages;
 use caucus_tests::{Cluster, Options, kv};
 use serde_json::{Value, json};
 
-/// The keys of one directory, with the groups that they are in.
+/// Returns the distinct groups that own the keys of one directory.
 fn groups(client: &mut Client, prefix: &str) -> Vec<u64> {
     let places = (0..20).map(|number| {
         let place = client.get(&format!("/v1/ring?key={prefix}{number}"));
@@ -19,7 +19,7 @@ fn groups(client: &mut Client, prefix: &str) -> Vec<u64> {
 }
 
 fn value(client: &mut Client, key: &str) -> Value {
-    kv::get(client, key).expect("it is there")["value"].clone()
+    kv::get(client, key).expect("the key exists")["value"].clone()
 }
 
 #[test]
@@ -38,7 +38,7 @@ fn a_rule_spreads_a_directory_that_has_no_keys_yet() {
     assert_eq!(set, json!({ "version": 1, "routes": [jobs] }));
     assert!(groups(&mut client, "/jobs/").len() > 1);
 
-    // Whoever watched before hears of keys in all groups, and a listing has them.
+    // An existing watch receives the keys from all groups, and a listing includes them.
     let keys: Vec<String> = (10..30).map(|number| format!("/jobs/{number}")).collect();
     let mut other = cluster.client(3);
     for key in &keys {
@@ -65,7 +65,7 @@ fn refused(client: &mut Client, route: &str) {
     let kept = json!({ "rule": "key" });
     let answer = client.put("/v1/routes?prefix=/kept/", &kept);
     assert_eq!(answer.problem_code(), "prefix_not_empty");
-    // Nothing has moved, and all goes on.
+    // No key has moved, and requests still succeed.
     assert_eq!(value(client, "/kept/1"), json!("a"));
     kv::put(client, "/kept/2", &json!("b"));
     for (path, body, code) in [

@@ -1,42 +1,43 @@
-//! Whole clusters from seeds (`tests/sim`): many, those that once showed a bug, and the same one twice.
+//! Deterministic simulation of whole clusters (`tests/sim`): a range of seeds, regression seeds, and a determinism
+//! check.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use caucus_tests::process::program;
 
-/// The same in each run, so that a commit has one answer. A change of the product makes other histories of them; fresh seeds
-/// for the same product are a command of their own.
+/// The first seed. The seeds are fixed, so that the result for a commit is reproducible. A product change produces
+/// different histories from the same seeds. A separate command runs fresh seeds.
 const FIRST: &str = "1000";
 const SEEDS: &str = "200";
-/// Simulated seconds of each.
+/// The simulated duration of each seed, in seconds.
 const LENGTH: &str = "60";
 
-/// Seeds with which the product failed once, and how.
+/// Regression seeds, each with the bug that it exposed.
 const FAILED: [(u64, &str); 9] = [
-    (2, "nodes asked a silent placement leader for ever"),
+    (2, "nodes retried an unresponsive placement leader forever"),
     (
         10,
-        "an oracle that takes longer than 50 ms was never waited for",
+        "requests always timed out if the oracle took longer than 50 ms",
     ),
-    (22, "the same, without faults of disks"),
-    (37, "of two faults that meet in one host"),
+    (22, "the same bug, without disk faults"),
+    (37, "two faults coincided on one host"),
     (
         1795835108542,
-        "a wall clock that jumps made a group forget names of requests",
+        "a wall clock jump made a group forget idempotency keys",
     ),
-    (1795835108631, "the same, without a new leader"),
+    (1795835108631, "the same bug, without a leader change"),
     (
         1795835108636,
-        "a compaction left what was granted before it and applied after it",
+        "a compaction missed revisions that were granted before it and applied after it",
     ),
     (
         1797572003485,
-        "a leader whose past had rotted went on leading: watches from there never came to an end",
+        "a leader with corrupt history kept its leadership, so watches of that history never finished",
     ),
     (
         1797800441429,
-        "a transaction that may have been executed by an older map was reported as not applied",
+        "a transaction that may have been executed under an older cluster map was reported as not applied",
     ),
 ];
 
@@ -45,21 +46,21 @@ fn sim(args: &[&str]) -> (bool, String) {
     let mut command = Command::new(program("caucus-sim"));
     command.args(args).arg("--keep").arg(keep);
     let output = command.stdin(Stdio::null()).output();
-    let output = output.expect("caucus-sim is beside the tests");
+    let output = output.expect("failed to start caucus-sim");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     (output.status.success(), text)
 }
 
 #[test]
-fn simulated_seeds_hold() {
+fn simulated_seeds_pass() {
     let (holds, said) = sim(&["--from", FIRST, "--seeds", SEEDS, "--length", LENGTH]);
     eprint!("{said}");
     assert!(holds, "{said}");
 }
 
-/// None of those above has these faults: only newer seeds draw them.
+/// The seeds above never draw these faults. Only newer seeds do.
 #[test]
-fn simulated_seeds_hold_with_splits_new_rules_and_backups() {
+fn simulated_seeds_pass_with_splits_new_rules_and_backups() {
     let seeds = ["--from", FIRST, "--seeds", "20", "--length", LENGTH];
     for faults in ["split", "set-rule,slow-disk", "back-up"] {
         let (holds, said) = sim(&[&seeds[..], &["--with", faults]].concat());
@@ -69,28 +70,31 @@ fn simulated_seeds_hold_with_splits_new_rules_and_backups() {
 }
 
 #[test]
-fn a_bug_that_cannot_be_planted_is_not_found() {
+fn unknown_planted_bug_is_not_reported_as_found() {
     let (is_found, said) = sim(&["--planted", "no-such-bug", "--seeds", "2"]);
     assert!(!is_found, "{said}");
 }
 
 #[test]
-fn simulated_seeds_that_failed_once_hold() {
+fn simulated_regression_seeds_pass() {
     for (seed, what) in FAILED {
         let (holds, said) = sim(&["--seed", &seed.to_string(), "--length", "300"]);
         assert!(holds, "seed {seed} ({what}): {said}");
     }
 }
 
-/// Byte for byte: every packet, fault and line of the history, with their times.
+/// The trace is identical byte for byte: every packet, fault and history line, with its timestamp.
 #[test]
-fn a_simulated_seed_gives_the_same_trace_again() {
+fn simulated_seed_reproduces_its_trace() {
     for seed in ["1", "4", "9", "16", "25"] {
         let trace = || sim(&["--seed", seed, "--length", "20", "--trace"]).1;
         let (first, second) = (trace(), trace());
-        assert!(first.lines().count() > 1000, "seed {seed} does little");
+        assert!(
+            first.lines().count() > 1000,
+            "the trace of seed {seed} is too short"
+        );
         let differs = first.lines().zip(second.lines()).find(|(a, b)| a != b);
         assert_eq!(differs, None, "seed {seed}");
-        assert_eq!(first, second, "seed {seed}: one ends before the other");
+        assert_eq!(first, second, "seed {seed}: the traces differ in length");
     }
 }

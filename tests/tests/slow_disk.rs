@@ -1,5 +1,5 @@
-//! Two nodes of three have disks that take longer for a sync than a leader may be silent. Such a cluster is slow, and it is
-//! not shut: writes are taken, and a lost leader is replaced.
+//! On two nodes of three, an fsync takes longer than the election timeout. The cluster is slow but available: it
+//! accepts writes and replaces a failed leader.
 
 use std::time::Duration;
 
@@ -22,9 +22,9 @@ fn refused(cluster: &Cluster, nodes: &[u32]) -> f64 {
 }
 
 #[test]
-fn two_slow_disks_of_three_slow_a_cluster_down_and_do_not_shut_it() {
+fn cluster_with_two_slow_disks_of_three_stays_available() {
     if !Strace::is_here() {
-        return say_skipped("strace is not installed, or may not trace processes");
+        return say_skipped("strace is not installed or not permitted to trace processes");
     }
     let mut cluster = Cluster::start(Options::nodes(3));
     for delay in [400, 800].map(Duration::from_millis) {
@@ -38,7 +38,7 @@ fn two_slow_disks_of_three_slow_a_cluster_down_and_do_not_shut_it() {
         assert_eq!(refused(&cluster, &[GOOD, 2, 3]), before, "{delay:?}");
         assert!(slowed.iter().all(|strace| strace.hits() > 0));
     }
-    // Whatever the third one led goes to one with a slow disk.
+    // Every group that the healthy node led fails over to a node with a slow disk.
     let slowed = SLOW.map(|node| {
         Strace::syncs(
             cluster.pid(node),
@@ -52,7 +52,7 @@ fn two_slow_disks_of_three_slow_a_cluster_down_and_do_not_shut_it() {
         let answer = client.request("GET", "/readyz", &[], b"");
         answer.is_ok_and(|answer| answer.status == 200)
     });
-    // Who leads on such a disk may lose that once more.
+    // A leader with a slow disk may lose its leadership again.
     wait_until("a write", LIMIT, || {
         let put = kv::put_once(&mut client, "/slow/last", &json!("still there"), &[]);
         put.is_ok_and(|answer| answer.status < 300)

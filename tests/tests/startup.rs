@@ -1,4 +1,4 @@
-//! Nodes that start, refuse to start, and end.
+//! Node startup, startup errors and shutdown.
 
 use std::ffi::OsStr;
 use std::net::TcpListener;
@@ -15,7 +15,7 @@ use serde_json::json;
 
 const STOP_LIMIT: Duration = Duration::from_secs(30);
 
-/// Writes a configuration of a cluster of one.
+/// Writes the configuration of a single-node cluster.
 fn write_config(dir: &Path, port: u16, more: &str) -> String {
     let text = format!(
         "[node]\nid = 1\ndata_dir = {:?}\n\
@@ -27,24 +27,24 @@ fn write_config(dir: &Path, port: u16, more: &str) -> String {
         port + 1,
     );
     let path = dir.join("caucus.toml");
-    std::fs::write(&path, text).expect("the test's directory can be written");
-    path.to_str().expect("a plain path").to_owned()
+    std::fs::write(&path, text).expect("the test directory is writable");
+    path.to_str().expect("the path is valid UTF-8").to_owned()
 }
 
 #[test]
-fn an_unknown_field_is_named() {
+fn unknown_config_field_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let config = write_config(dir.path(), ports::free_base(1), "nmae = \"x\"\n");
     let refused = run(&["server", "--config", &config]);
     refused.fails(2, &[&config, "unknown field `cluster.nmae`", "`name`"]);
     assert!(
         !dir.path().join("data").exists(),
-        "it must not touch the disk before"
+        "the node must not write to disk before it validates the configuration"
     );
 }
 
 #[test]
-fn configuration_errors_are_said_in_one_line() {
+fn configuration_errors_are_reported_in_one_line() {
     let dir = tempfile::tempdir().unwrap();
     let port = ports::free_base(1);
     for (text, words) in [
@@ -75,19 +75,19 @@ fn configuration_errors_are_said_in_one_line() {
     let mut variable = command("server");
     let refused = finish(variable.env("CAUCUS_NODE_COLOUR", "red"));
     refused.fails(2, &["CAUCUS_NODE_COLOUR"]);
-    // Where the data should be is a file.
+    // The data directory path is a regular file.
     let config = write_config(dir.path(), port, "");
     std::fs::write(dir.path().join("data"), "").unwrap();
     run(&["server", "--config", &config]).fails(2, &["data directory"]);
 }
 
 #[test]
-fn a_port_in_use_is_named() {
+fn port_in_use_is_reported() {
     for offset in [0, 1] {
         let dir = tempfile::tempdir().unwrap();
         let port = ports::free_base(1);
         let address = format!("127.0.0.1:{}", port + offset);
-        let _taken = TcpListener::bind(&address).expect("it was free");
+        let _taken = TcpListener::bind(&address).expect("the port is free");
         let config = write_config(dir.path(), port, "");
         run(&["server", "--config", &config]).fails(2, &[&address, "in use"]);
     }
@@ -98,7 +98,7 @@ fn a_port_in_use_is_named() {
 fn an_address_that_is_not_assigned_yet_is_a_transient_failure() {
     let dir = tempfile::tempdir().unwrap();
     let config = write_config(dir.path(), ports::free_base(1), "");
-    // Reserved for documentation, so no interface has it. The node only tries to bind it.
+    // This address is reserved for documentation, so no interface has it. The node only tries to bind it.
     let address = "192.0.2.1:7400";
     let server = command(&["server", "--config", &config, "--listen-client", address]);
     let mut node = Process::start_nodes(server, dir.path(), "node");
@@ -106,13 +106,13 @@ fn an_address_that_is_not_assigned_yet_is_a_transient_failure() {
     assert!(node.stderr().contains(address), "{}", node.stderr());
 }
 
-/// `caucus config check` for node 1, with further flags.
+/// Returns `caucus config check` for node 1, with additional flags.
 fn check(flags: &[&str]) -> Command {
     command(&[&["config", "check", "--set", "node.id=1"], flags].concat())
 }
 
 #[test]
-fn values_with_another_meaning_are_refused() {
+fn misleading_config_values_are_rejected() {
     for (assignment, words) in [
         ("log.filter=warning", "`warning` is not a level"),
         ("log.filter=info,verbose", "`verbose` is not a level"),
@@ -140,7 +140,7 @@ fn values_with_another_meaning_are_refused() {
 }
 
 #[test]
-fn a_seed_with_a_scheme_is_refused() {
+fn seed_with_a_scheme_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let mut join = command("join --seed http://127.0.0.1:7401 --data-dir");
     join.arg(dir.path().join("data"));
@@ -179,7 +179,7 @@ fn settings_without_the_intended_effect_cause_a_warning() {
 }
 
 #[test]
-fn a_node_logs_configuration_warnings_whatever_its_filter() {
+fn config_warnings_are_logged_regardless_of_the_filter() {
     let dir = tempfile::tempdir().unwrap();
     let port = ports::free_base(2);
     let config = write_config(dir.path(), port, "");
@@ -196,7 +196,7 @@ fn a_node_logs_configuration_warnings_whatever_its_filter() {
 }
 
 #[test]
-fn variables_of_kubernetes_services_and_of_clients_are_ignored_silently() {
+fn kubernetes_service_and_client_variables_are_ignored_silently() {
     let mut command = check(&[]);
     for service in ["CAUCUS", "CAUCUS_ETCD_CLIENT", "CAUCUS_HTTP", "CAUCUS_UI"] {
         for (suffix, value) in [
@@ -215,7 +215,7 @@ fn variables_of_kubernetes_services_and_of_clients_are_ignored_silently() {
 }
 
 #[test]
-fn another_clusters_data_is_refused() {
+fn data_of_another_cluster_is_rejected() {
     let (dir, config) = with_identity("\"cluster_name\": \"elsewhere\"");
     run(&["server", "--config", &config]).fails(2, &["`elsewhere`", "`caucus`"]);
     let other = ["server", "--config", &config, "--set", "cluster.name=third"];
@@ -224,13 +224,13 @@ fn another_clusters_data_is_refused() {
 }
 
 #[test]
-fn a_newer_format_is_refused() {
+fn newer_data_format_is_rejected() {
     let (dir, config) = with_identity("\"format\": 1000");
     run(&["server", "--config", &config]).fails(2, &["format 1000"]);
     drop(dir);
 }
 
-/// A data directory whose identity has one field changed.
+/// Creates a data directory whose identity file has one field changed.
 fn with_identity(field: &str) -> (tempfile::TempDir, String) {
     let dir = tempfile::tempdir().unwrap();
     let config = write_config(dir.path(), ports::free_base(1), "");
@@ -256,7 +256,7 @@ fn with_identity(field: &str) -> (tempfile::TempDir, String) {
 }
 
 #[test]
-fn a_directory_in_use_is_refused() {
+fn data_directory_in_use_is_rejected() {
     let cluster = Cluster::start(Options::nodes(1));
     let config = cluster.node_dir(1).join("caucus.toml");
     let port = ports::free_base(1);
@@ -268,7 +268,7 @@ fn a_directory_in_use_is_refused() {
     let refused = run(&[
         "server",
         "--config",
-        config.to_str().expect("a plain path"),
+        config.to_str().expect("the path is valid UTF-8"),
         "--listen-client",
         &client,
         "--set",
@@ -280,13 +280,13 @@ fn a_directory_in_use_is_refused() {
 }
 
 #[test]
-fn dev_passes_on_why_a_node_cannot_start() {
+fn dev_reports_why_a_node_cannot_start() {
     let dir = tempfile::tempdir().unwrap();
     let port = ports::free_base(3);
     let address = format!("127.0.0.1:{}", port + 11);
-    let _taken = TcpListener::bind(&address).expect("it was free");
+    let _taken = TcpListener::bind(&address).expect("the port is free");
     let (port, data) = (port.to_string(), dir.path().join("data"));
-    let data = data.to_str().expect("a plain path");
+    let data = data.to_str().expect("the path is valid UTF-8");
     let refused = run(&["dev", "--nodes", "3", "--port", &port, "--data-dir", data]);
     assert_eq!(
         (refused.code, refused.stdout.as_str()),
@@ -294,7 +294,7 @@ fn dev_passes_on_why_a_node_cannot_start() {
         "{}",
         refused.stderr
     );
-    let last = refused.stderr.lines().last().expect("a last line");
+    let last = refused.stderr.lines().last().expect("stderr is not empty");
     assert!(last.contains("node 2") && last.contains(&address), "{last}");
 }
 
@@ -325,7 +325,7 @@ fn an_import_of_indented_json_stops_at_the_first_line() {
 }
 
 #[test]
-fn a_second_start_finds_the_data() {
+fn data_survives_a_restart() {
     for nodes in [1, 3] {
         let mut cluster = Cluster::start(Options::nodes(nodes));
         let value = json!({"kept": nodes});
@@ -335,14 +335,17 @@ fn a_second_start_finds_the_data() {
             cluster.up();
             for node in cluster.nodes() {
                 let found = kv::get(&mut cluster.client(node), "/kept/key");
-                assert_eq!(found.expect("it was acknowledged")["value"], value);
+                assert_eq!(
+                    found.expect("the acknowledged write exists")["value"],
+                    value
+                );
             }
         }
     }
 }
 
 #[test]
-fn dev_says_ready_once_and_takes_its_nodes_along() {
+fn dev_prints_ready_once_and_stops_its_nodes_on_exit() {
     for (signal, code) in [
         (Signal::TERM, Some(0)),
         (Signal::INT, Some(0)),
@@ -357,18 +360,18 @@ fn dev_says_ready_once_and_takes_its_nodes_along() {
         assert_eq!(dev.wait(STOP_LIMIT), code, "{}", dev.stderr());
         assert_eq!(dev.stdout(), expected);
         for pid in pids {
-            wait_until("a node to end with dev", STOP_LIMIT, || !is_alive(pid));
+            wait_until("the node to exit with dev", STOP_LIMIT, || !is_alive(pid));
         }
     }
 }
 
 #[test]
-fn dev_restarts_no_node_that_died() {
+fn dev_does_not_restart_a_dead_node() {
     let mut cluster = Cluster::start(Options::nodes(3));
     let pid = cluster.pid(2);
     cluster.kill(2);
     let dev = cluster.dev();
-    wait_until("dev to notice", STOP_LIMIT, || {
+    wait_until("dev to report the exit", STOP_LIMIT, || {
         dev.stderr().contains("node 2 ended: signal 9")
     });
     kv::put(&mut cluster.client(1), "/still/serving", &json!(true));
@@ -388,11 +391,11 @@ fn the_reference_configuration_is_complete_and_valid() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("caucus.toml");
     std::fs::write(&path, &reference.stdout).unwrap();
-    let path = path.to_str().expect("a plain path");
+    let path = path.to_str().expect("the path is valid UTF-8");
     let checked = run(&["config", "check", "--config", path, "--set", "node.id=1"]);
     assert_eq!(checked.code, Some(0), "{}", checked.stderr);
     let fields = |text: &str| {
-        let table: toml::Table = text.parse().expect("it is TOML");
+        let table: toml::Table = text.parse().expect("the output is TOML");
         let fields = |(section, fields): (&String, &toml::Value)| {
             let fields = fields.as_table().expect("a section").keys();
             fields

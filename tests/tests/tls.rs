@@ -1,4 +1,4 @@
-//! TLS on the ports of real nodes: the command line and etcdctl through it, new certificates, and who stays outside.
+//! TLS on real nodes: the CLI and etcdctl, certificate rotation, and the rejection of untrusted clients.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,16 +11,16 @@ use caucus_tests::{Cluster, Options, say_skipped};
 use caucus_tls::{ClientFiles, Connector, Identity};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-/// The files that `caucus dev --tls` leaves.
+/// The directory of the files that `caucus dev --tls` generates.
 struct Files<'a>(&'a Path);
 
 impl Files<'_> {
     fn path(&self, name: &str) -> String {
         let path = self.0.join(name);
-        path.to_str().expect("a plain path").to_owned()
+        path.to_str().expect("the path is valid UTF-8").to_owned()
     }
 
-    /// Options that name them.
+    /// Returns the client flags for these files.
     fn options(&self) -> Vec<String> {
         let named = [
             ("--cacert", "ca.crt"),
@@ -42,13 +42,16 @@ fn caucus(endpoints: &str, files: &[String], words: &[&str]) -> Finished {
 }
 
 #[test]
-fn a_cluster_with_certificates() {
+fn cluster_works_with_mutual_tls() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut options = Options::nodes(3).set("tls.client_names=client");
     options.args.push("--tls".to_owned());
     let cluster = Cluster::prepare(options);
     let data = cluster.node_dir(1);
-    let data = data.parent().expect("the cluster's").to_owned();
+    let data = data
+        .parent()
+        .expect("the node directory has a parent")
+        .to_owned();
     let files = Files(&data);
     let mut cluster = cluster.with(&format!("tls.client_ca={}", files.path("ca.crt")));
     cluster.up();
@@ -85,7 +88,7 @@ fn a_cluster_with_certificates() {
     renewed_under_load(&endpoints, &files);
 }
 
-/// Nobody who sends requests meanwhile notices, on connections that stay and on new ones.
+/// Certificate rotation fails no request, on existing or new connections.
 fn renewed_under_load(endpoints: &str, files: &Files<'_>) {
     let shown = files.options();
     std::thread::scope(|scope| {
@@ -108,7 +111,7 @@ fn renewed_under_load(endpoints: &str, files: &Files<'_>) {
             caucus(endpoints, &shown, &["kv", "get", "a"]).succeeds();
             renewed += 1;
         }
-        let load = load.join().expect("it ends");
+        let load = load.join().expect("the benchmark thread panicked");
         assert!(
             renewed > 1 && load["operations"].as_u64() > Some(100),
             "{load}"
@@ -120,7 +123,7 @@ fn renewed_under_load(endpoints: &str, files: &Files<'_>) {
 fn through_etcdctl(endpoints: &str, files: &Files<'_>) {
     const ETCDCTL: &str = "/usr/bin/etcdctl";
     if !Path::new(ETCDCTL).exists() {
-        return say_skipped("there is no etcdctl");
+        return say_skipped("etcdctl is not installed");
     }
     let etcdctl = |words: &[&str]| {
         let mut command = Command::new(ETCDCTL);
@@ -139,7 +142,12 @@ fn outsiders(cluster: &Cluster, endpoints: &str, files: &Files<'_>, dir: &Path) 
     };
     refused(&[], "signed by no authority that is trusted here");
     refused(&files.options()[..2], "wants a certificate");
-    run(&["cert", "--dir", dir.to_str().expect("a plain path")][..]).succeeds();
+    run(&[
+        "cert",
+        "--dir",
+        dir.to_str().expect("the path is valid UTF-8"),
+    ][..])
+    .succeeds();
     refused(
         &Files(dir).options(),
         "signed by no authority that is trusted here",
@@ -159,7 +167,7 @@ fn outsiders(cluster: &Cluster, endpoints: &str, files: &Files<'_>, dir: &Path) 
     );
 }
 
-/// They count for the next connection; the one that is open goes on.
+/// New certificates apply to new connections. An open connection keeps working.
 fn new_certificates(cluster: &Cluster, files: &Files<'_>) {
     let address = cluster.address(1);
     let runtime = tokio::runtime::Runtime::new().expect("threads");
@@ -180,7 +188,7 @@ fn new_certificates(cluster: &Cluster, files: &Files<'_>) {
             connector
                 .connect(&address, stream)
                 .await
-                .expect("it is trusted")
+                .expect("the TLS handshake failed")
         };
         let shown = |stream: &tokio_rustls::client::TlsStream<_>| {
             let (_, session) = stream.get_ref();
@@ -193,14 +201,18 @@ fn new_certificates(cluster: &Cluster, files: &Files<'_>) {
         while shown(&connect().await) == before {
             assert!(
                 tokio::time::Instant::now() < limit,
-                "the old one is shown still"
+                "the node still presents the old certificate"
             );
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         let ask = b"GET /v1/kv/a HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
-        open.write_all(ask).await.expect("it is open");
+        open.write_all(ask)
+            .await
+            .expect("the connection is still open");
         let mut answer = Vec::new();
-        open.read_to_end(&mut answer).await.expect("an answer");
+        open.read_to_end(&mut answer)
+            .await
+            .expect("failed to read the response");
         assert!(
             answer.starts_with(b"HTTP/1.1 200"),
             "{}",

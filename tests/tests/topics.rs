@@ -1,4 +1,4 @@
-//! Topics through the front door, by real processes that are killed.
+//! End-to-end tests of topics over HTTP, including node failures.
 
 use caucus_tests::http::Client;
 use caucus_tests::json::{assert_fields, count};
@@ -41,7 +41,7 @@ fn pages(cluster: &Cluster, client: &mut Client) {
     assert_fields(&first, &json!({"first": 0, "last": 4}));
     let headers = [("content-type", "text/plain")];
     let one = client.request("POST", "/v1/topics/t/message?key=k", &headers, b"hello");
-    assert_eq!(one.expect("an answer").done()["first"], json!(5));
+    assert_eq!(one.expect("the node responds").done()["first"], json!(5));
     for n in 0..5 {
         let message = live.expect_next();
         assert_fields(&message, &json!({"offset": n, "value": n}));
@@ -53,7 +53,7 @@ fn pages(cluster: &Cluster, client: &mut Client) {
     assert_fields(&page, &json!({"after": 5, "next": 6}));
     let keyed = client.get("/v1/topics/t/messages?key=k").done();
     assert_eq!(count(&keyed["messages"]), 1);
-    // Who comes back goes on after what was seen.
+    // A subscriber that reconnects resumes after the last message that it received.
     let mut back = Messages::open_after(
         &cluster.address(3),
         "/v1/topics/t/subscribe?from=first",
@@ -76,7 +76,7 @@ fn retention(client: &mut Client) {
     for _ in 0..20 {
         publish(client, "r", (0..10).map(|n| json!(n)));
     }
-    wait_until("what is too much is let go", LIMIT, || {
+    wait_until("retention to remove the excess messages", LIMIT, || {
         publish(client, "r", [json!("more")]);
         let shown = client.get("/v1/topics/r").done();
         let (first, next) = (shown["first"].as_u64(), shown["next"].as_u64());
@@ -123,7 +123,8 @@ fn consumers(client: &mut Client) {
     assert_eq!(client.get(base).problem_code(), "no_consumer");
 }
 
-/// Each message goes to one member; what isn't acknowledged in time to another.
+/// Each message is delivered to one member. A message that is not acknowledged in time is redelivered to another
+/// member.
 fn shared(cluster: &Cluster, client: &mut Client) {
     publish(client, "s", (0..40).map(|n| json!(n)));
     let base = "/v1/topics/s/consumers/workers";
@@ -150,7 +151,7 @@ fn shared(cluster: &Cluster, client: &mut Client) {
                     };
                     let range = json!({"from": first["offset"], "to": last["offset"]});
                     let target = "/v1/topics/s/consumers/workers/ack";
-                    wait_until("it is acknowledged", LIMIT, || {
+                    wait_until("the acknowledgement to succeed", LIMIT, || {
                         client.post(target, &range).status == 200
                     });
                     seen.extend(messages.iter().map(|m| {
@@ -169,7 +170,11 @@ fn shared(cluster: &Cluster, client: &mut Client) {
         .collect();
     seen.sort_unstable();
     let offsets: Vec<u64> = seen.iter().map(|(offset, _)| *offset).collect();
-    assert_eq!(offsets, (0..40).collect::<Vec<u64>>(), "each once");
+    assert_eq!(
+        offsets,
+        (0..40).collect::<Vec<u64>>(),
+        "each message is delivered once"
+    );
     assert!(
         seen[..5].iter().all(|(_, times)| *times == Some(2)),
         "{seen:?}"
@@ -218,10 +223,10 @@ fn bad_input(client: &mut Client) {
     assert_eq!(none.problem_code(), "no_consumer");
 }
 
-/// Publishers of one topic through all nodes while nodes are killed: what is acknowledged is there once, at the offsets
-/// that were said, without a gap; a subscription that comes back has each message once, in order.
+/// Publishes to one topic through all nodes while nodes are killed. Each acknowledged message is stored once, at its
+/// reported offset, without gaps. A subscriber that reconnects receives each message once, in order.
 #[test]
-fn messages_outlive_nodes_that_are_killed() {
+fn messages_survive_node_failures() {
     let mut cluster = Cluster::start(Options::nodes(3));
     let publishers: Vec<_> = (0..4)
         .map(|n| {
@@ -235,7 +240,7 @@ fn messages_outlive_nodes_that_are_killed() {
                     let body = batch(values.clone());
                     let name = format!("{n}-{turn}");
                     let publish = ("POST", "/v1/topics/f/messages");
-                    let first = wait_for("it is published", LIMIT, || {
+                    let first = wait_for("the publish to succeed", LIMIT, || {
                         let at = (n + turn) % clients.len();
                         clients.rotate_left(1);
                         let sent = clients[at].try_send_as(Some(&name), publish, &body);
@@ -268,7 +273,7 @@ fn messages_outlive_nodes_that_are_killed() {
     for publisher in publishers {
         said.extend(publisher.join().expect("a publisher"));
     }
-    assert_eq!(said.len(), 300, "each has its own offset");
+    assert_eq!(said.len(), 300, "each message has a unique offset");
     assert_eq!(
         said.keys().copied().collect::<Vec<u64>>(),
         (0..300).collect::<Vec<u64>>()

@@ -1,4 +1,4 @@
-//! Traces of requests, as a collector gets them.
+//! Request traces as a collector receives them.
 
 use std::io::{BufRead, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
@@ -7,9 +7,9 @@ use caucus_tests::{Cluster, Options, kv};
 
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
-/// Takes one message, as a collector does; its path and its body.
+/// Accepts one export request, as a collector does. Returns its request line and body.
 fn take(collector: &TcpListener) -> (String, Vec<u8>) {
-    let (stream, _) = collector.accept().expect("a node comes");
+    let (stream, _) = collector.accept().expect("a node connects");
     let mut reader = BufReader::new(&stream);
     let mut lines = Vec::new();
     while lines.last().is_none_or(|line: &String| !line.is_empty()) {
@@ -20,25 +20,33 @@ fn take(collector: &TcpListener) -> (String, Vec<u8>) {
     let length = lines
         .iter()
         .find_map(|line| line.strip_prefix("content-length: "));
-    let mut body = vec![0; length.expect("its length").parse().expect("a number")];
+    let mut body = vec![
+        0;
+        length
+            .expect("the request has a Content-Length")
+            .parse()
+            .expect("a number")
+    ];
     reader.read_exact(&mut body).expect("a body");
     let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
-    (&stream).write_all(answer).expect("it listens");
+    (&stream)
+        .write_all(answer)
+        .expect("failed to write the response");
     (lines.swap_remove(0), body)
 }
 
 #[test]
-fn a_request_becomes_a_part_of_its_clients_trace() {
+fn request_joins_the_trace_of_its_client() {
     let collector = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = collector.local_addr().expect("an address");
     let endpoint = format!("traces.endpoint=http://{address}");
     let cluster = Cluster::start(Options::nodes(1).set(&endpoint));
     let mut client = cluster.client(1);
-    // This one isn't traced by its client, and nobody else asks for it.
+    // The client does not trace this request, and the node is not configured to sample it.
     kv::put(&mut client, "/a", &1.into());
     let parent = format!("00-{TRACE}-00f067aa0ba902b7-01");
     let headers = [("traceparent", &*parent)];
-    let answer = kv::put_once(&mut client, "/b", &2.into(), &headers).expect("an answer");
+    let answer = kv::put_once(&mut client, "/b", &2.into(), &headers).expect("the node responds");
     assert_eq!(answer.status, 201);
     let (path, body) = take(&collector);
     assert_eq!(path, "post /v1/traces http/1.1");
@@ -50,7 +58,8 @@ fn a_request_becomes_a_part_of_its_clients_trace() {
     let id: Vec<u8> = (0..16)
         .map(|at| u8::from_str_radix(&TRACE[2 * at..2 * at + 2], 16).expect("hexadecimal"))
         .collect();
-    // The request, its group, and what the group's leader did; more if the group was asked twice.
+    // There are spans for the request, its group and the leader's steps, and more if the request to the group was
+    // retried.
     assert!(has(&id) >= 5, "{}", has(&id));
     for name in ["PUT /v1/kv/{key}", "queue", "revision", "log"] {
         assert!(has(name.as_bytes()) >= 1, "{name}");

@@ -1,4 +1,4 @@
-//! Transactions over groups through the front door, by real processes that are killed.
+//! End-to-end tests of cross-group transactions over HTTP, including node failures.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,7 +13,7 @@ const ACCOUNTS: u64 = 12;
 const OPENING: i64 = 100;
 const PROGRESS_LIMIT: Duration = Duration::from_secs(90);
 
-/// Each account is in a directory of its own, so that they spread over all groups.
+/// Returns an account's key. Each account has its own directory, so that the accounts spread over all groups.
 fn account(number: u64) -> String {
     format!("/bank/{}/balance", number % ACCOUNTS)
 }
@@ -25,7 +25,7 @@ fn transfer(from: u64, to: u64, amount: i64) -> Value {
     ]})
 }
 
-/// All balances at one revision.
+/// Returns all balances from a read at one revision.
 fn balances(answer: &Value) -> Vec<i64> {
     let items = answer["results"][0]["get"]["items"].as_array();
     let items = items.unwrap_or_else(|| panic!("no items in {answer}"));
@@ -46,13 +46,13 @@ impl Teller {
         }
     }
 
-    /// The answer with status 200, if this attempt brought one.
+    /// Makes one attempt. Returns the response body if the status is 200.
     fn ask(&mut self, body: &Value) -> Option<Value> {
         let count = self.clients.len();
         let client = &mut self.clients[self.turn % count];
         match kv::txn(client, body) {
             Some((200, answer)) => return Some(answer),
-            // Whatever became of it: both accounts or none.
+            // Whatever the outcome, the transfer changed both accounts or neither.
             Some((503 | 504 | 409, _)) | None => {}
             Some((status, answer)) => panic!("{status}: {answer}"),
         }
@@ -62,7 +62,7 @@ impl Teller {
     }
 }
 
-/// Somebody at work until told to stop.
+/// Spawns a worker that runs until `stop` is set. Returns its success counter and its thread.
 fn spawn(
     stop: &Arc<AtomicBool>,
     mut turn: impl FnMut(u64) -> bool + Send + 'static,
@@ -120,15 +120,19 @@ fn the_bank_keeps_its_money_while_nodes_are_killed() {
             .iter()
             .map(|(done, _)| done.load(Ordering::Relaxed) + more)
             .collect();
-        wait_until("more transfers and reads of each", PROGRESS_LIMIT, || {
-            assert!(
-                all.iter().all(|(_, thread)| !thread.is_finished()),
-                "one has failed"
-            );
-            all.iter()
-                .zip(&goals)
-                .all(|((done, _), goal)| done.load(Ordering::Relaxed) >= *goal)
-        });
+        wait_until(
+            "more transfers and reads from each worker",
+            PROGRESS_LIMIT,
+            || {
+                assert!(
+                    all.iter().all(|(_, thread)| !thread.is_finished()),
+                    "a worker failed"
+                );
+                all.iter()
+                    .zip(&goals)
+                    .all(|((done, _), goal)| done.load(Ordering::Relaxed) >= *goal)
+            },
+        );
     };
     for node in cluster.nodes() {
         progress(10);
@@ -139,10 +143,10 @@ fn the_bank_keeps_its_money_while_nodes_are_killed() {
     progress(10);
     stop.store(true, Ordering::Relaxed);
     for (_, thread) in all {
-        thread.join().expect("every read showed all the money");
+        thread.join().expect("every read sums to the total balance");
     }
     for node in cluster.nodes() {
-        let (_, answer) = kv::txn(&mut cluster.client(node), &whole).expect("it answers");
+        let (_, answer) = kv::txn(&mut cluster.client(node), &whole).expect("the node responds");
         assert_eq!(
             balances(&answer).iter().sum::<i64>(),
             OPENING * ACCOUNTS as i64
@@ -151,7 +155,7 @@ fn the_bank_keeps_its_money_while_nodes_are_killed() {
 }
 
 #[test]
-fn the_past_and_the_branches_of_a_transaction() {
+fn transaction_branches_and_historical_reads() {
     let cluster = Cluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     let body = json!({
@@ -165,7 +169,7 @@ fn the_past_and_the_branches_of_a_transaction() {
         ],
         "else": [{"append": {"key": "/a/b/c", "text": "+"}}, {"delete": {"prefix": "/x/"}}],
     });
-    let (status, first) = kv::txn(&mut client, &body).expect("an answer");
+    let (status, first) = kv::txn(&mut client, &body).expect("the node responds");
     assert_eq!(
         (status, &first["succeeded"]),
         (200, &json!(true)),
@@ -175,7 +179,7 @@ fn the_past_and_the_branches_of_a_transaction() {
     let nested = &first["results"][2]["txn"];
     assert_eq!(nested["succeeded"], json!(false));
     assert_eq!(nested["results"][0]["get"]["count"], json!(2), "{first}");
-    let (_, second) = kv::txn(&mut client, &body).expect("an answer");
+    let (_, second) = kv::txn(&mut client, &body).expect("the node responds");
     assert_eq!(second["succeeded"], json!(false), "{second}");
     assert_eq!(second["results"][0]["changed"]["value"], json!("one+"));
     assert_eq!(second["results"][1]["delete"]["deleted"], json!(1));
@@ -186,7 +190,11 @@ fn the_past_and_the_branches_of_a_transaction() {
         assert_eq!(answer.json()["value"], value, "{key} at its revision");
         let target = format!("{}?revision={}", kv::path(key), revision - 1);
         let answer = client.get(&target);
-        assert_eq!(answer.problem_code(), "key_not_found", "{key} before it");
+        assert_eq!(
+            answer.problem_code(),
+            "key_not_found",
+            "{key} before its revision"
+        );
     }
     let target = format!("{}?revision={}", kv::path("/a/b/c"), 1_u64 << 50);
     let answer = client.get(&target);
@@ -194,7 +202,7 @@ fn the_past_and_the_branches_of_a_transaction() {
 }
 
 #[test]
-fn a_transaction_that_makes_no_sense_changes_nothing() {
+fn invalid_transaction_changes_nothing() {
     let cluster = Cluster::start(Options::nodes(1));
     let mut client = cluster.client(1);
     kv::put(&mut client, "/text/a", &json!("no number"));
@@ -225,7 +233,7 @@ fn a_transaction_that_makes_no_sense_changes_nothing() {
         let text = body.to_string();
         let answer = client
             .request("POST", "/v1/txn", &[], text.as_bytes())
-            .expect("an answer");
+            .expect("the node responds");
         assert_eq!(answer.problem_code(), code, "{text:.200}");
         assert_eq!(answer.json()["outcome"], json!("not_applied"), "{code}");
     }
@@ -233,8 +241,8 @@ fn a_transaction_that_makes_no_sense_changes_nothing() {
     assert_eq!(all.len(), 1, "{all:?}");
 }
 
-/// The pages of a listing at a revision are of one moment, whatever is written between them; after a
-/// compaction they are refused, and what stands can still be read.
+/// All pages of a listing at a revision come from one snapshot, regardless of concurrent writes. After a compaction,
+/// further pages are rejected, and retained data is still readable.
 #[test]
 fn pages_of_one_revision_until_it_is_compacted() {
     let cluster = Cluster::start(Options::nodes(1));

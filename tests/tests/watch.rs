@@ -1,4 +1,4 @@
-//! Watches through the front door, by real processes that are killed.
+//! End-to-end tests of watches over HTTP, including node failures.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(90);
 
-/// The next message must be this one; its changes without what isn't asked for.
+/// Asserts that the next message contains exactly the expected keys and values. Returns its revision.
 #[track_caller]
 fn expect_changes(watching: &mut Messages, expected: &[(&str, Value)]) -> u64 {
     let message = watching.expect_next();
@@ -39,7 +39,7 @@ fn expect_changes(watching: &mut Messages, expected: &[(&str, Value)]) -> u64 {
 }
 
 #[test]
-fn changes_are_told_as_they_are_asked_for() {
+fn watches_deliver_the_requested_changes() {
     let cluster = Cluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     caucus_tests::parts!(
@@ -51,7 +51,8 @@ fn changes_are_told_as_they_are_asked_for() {
     );
 }
 
-/// The state and all that follows, of several groups, without a gap; a transaction comes together.
+/// A watch over several groups delivers the initial state and then every change, without gaps. The changes of a
+/// transaction arrive in one message.
 fn state_and_then_changes(cluster: &Cluster, client: &mut Client) {
     let key = |n: u32| format!("/w/{n}/k");
     for n in 0..20 {
@@ -78,12 +79,16 @@ fn state_and_then_changes(cluster: &Cluster, client: &mut Client) {
         {"put": {"key": key(2), "value": "two"}},
         {"delete": {"key": key(3)}},
     ]});
-    let (status, done) = kv::txn(client, &txn).expect("an answer");
+    let (status, done) = kv::txn(client, &txn).expect("the node responds");
     assert_eq!(status, 200, "{done}");
     let message = watching.expect_next();
     assert_eq!(message["revision"], done["revision"], "{message} {done}");
     let changes = message["changes"].as_array().expect("changes");
-    assert_eq!(changes.len(), 3, "all of one revision together: {message}");
+    assert_eq!(
+        changes.len(),
+        3,
+        "all changes of a revision arrive in one message: {message}"
+    );
     for change in changes {
         let key = change["key"].as_str().expect("a key");
         let n: u32 = key["/w/".len()..key.len() - 2].parse().expect("a number");
@@ -126,7 +131,7 @@ fn filters(cluster: &Cluster, client: &mut Client) {
     }
 }
 
-/// From a revision in the past; what is compacted isn't passed over in silence.
+/// A watch can start at a historical revision. A compacted revision is reported, never silently skipped.
 fn the_past(cluster: &Cluster, client: &mut Client) {
     let mut revisions = Vec::new();
     for n in 0..5 {
@@ -151,7 +156,7 @@ fn the_past(cluster: &Cluster, client: &mut Client) {
     assert_eq!(end["event"], "end");
     assert_eq!(end["code"], "compacted");
     assert_eq!(end["compact_revision"], json!(revisions[2]));
-    assert_eq!(cut.message().expect("a stream that can be read"), None);
+    assert_eq!(cut.message().expect("failed to read the stream"), None);
     let mut kept = Messages::open(&cluster.address(3), &from(revisions[2]));
     expect_changes(&mut kept, &[("/p/2/k", json!(2))]);
     expect_changes(&mut kept, &[("/p/3/k", json!(3))]);
@@ -182,7 +187,7 @@ fn bad_requests(cluster: &Cluster) {
     for id in ["x", "-1", "18446744073709551615"] {
         let headers = [("last-event-id", id)];
         let answer = client.request("GET", "/v1/watch", &headers, b"");
-        let answer = answer.expect("an answer");
+        let answer = answer.expect("the node responds");
         assert_eq!(answer.problem_code(), "bad_query_value", "{id}");
     }
     let posted = client.post("/v1/watch", &Value::Null);
@@ -196,10 +201,10 @@ fn server_sent_events(cluster: &Cluster, client: &mut Client) {
         &[],
         b"",
     );
-    let mut stream = opened.expect("an answer").expect("a stream");
+    let mut stream = opened.expect("the node responds").expect("a stream");
     let put = kv::put(client, "/s/1/k", &json!({"a": "b"}));
     let mut line = || stream.expect_line();
-    // A mark of progress may come first.
+    // A progress notification may arrive first.
     let id = loop {
         let id = line();
         if line() == "event: changes" {
@@ -220,7 +225,7 @@ fn server_sent_events(cluster: &Cluster, client: &mut Client) {
     assert!(mark >= put["revision"].as_u64().expect("a number"));
 }
 
-/// Somebody who watches, comes back whenever the stream ends, and keeps what was told.
+/// A watch client that reconnects whenever its stream ends and records the changes that it receives.
 struct Watcher {
     seen: BTreeMap<u64, Value>,
     last: Option<u64>,
@@ -236,7 +241,7 @@ impl Watcher {
         std::thread::spawn(move || watcher.run(&addresses, turn, &query))
     }
 
-    /// Until a key says so. `turn`: the node to begin with.
+    /// Watches until a key is set to `end`. `turn` selects the first node.
     fn run(mut self, addresses: &[String], mut turn: usize, query: &str) -> BTreeMap<u64, Value> {
         loop {
             let address = &addresses[turn % addresses.len()];
@@ -245,7 +250,7 @@ impl Watcher {
                 pause();
                 continue;
             };
-            // Longer than a leader takes to be replaced: who hears nothing asks elsewhere.
+            // The timeout exceeds a leader failover. If the stream is silent for longer, switch to another node.
             watching.set_patience(Duration::from_secs(6));
             while let Ok(Some(message)) = watching.message() {
                 if self.take(&message) {
@@ -284,7 +289,7 @@ fn key(number: u64) -> String {
     format!("/w/{}/k{}", number % 9, number % 2)
 }
 
-/// Puts, deletes, and transactions over two directories, until told to stop.
+/// Runs puts, deletes and transactions over two directories until `stop` is set.
 fn writer(
     cluster: &Cluster,
     number: u64,
@@ -322,7 +327,7 @@ fn writer(
     (done, thread)
 }
 
-/// The changes of all keys that a watcher of `wanted` had to be told, by revision.
+/// Returns the changes that a watch of the `wanted` keys must have received, by revision.
 fn owed(
     client: &mut Client,
     wanted: impl Fn(&str) -> bool,
@@ -384,7 +389,7 @@ fn nothing_is_lost_or_told_twice_while_nodes_are_killed() {
     let progress = |more: u64| {
         let counts = || writers.iter().map(|(done, _)| done.load(Ordering::Relaxed));
         let goals: Vec<u64> = counts().map(|done| done + more).collect();
-        wait_until("more writes of each", LIMIT, || {
+        wait_until("more writes from each writer", LIMIT, || {
             counts().zip(&goals).all(|(done, goal)| done >= *goal)
         });
     };
@@ -397,7 +402,7 @@ fn nothing_is_lost_or_told_twice_while_nodes_are_killed() {
     }
     stop.store(true, Ordering::Relaxed);
     for (_, thread) in writers {
-        thread.join().expect("a writer that ended well");
+        thread.join().expect("a writer panicked");
     }
     let mut client = cluster.client(1);
     for last in ["/w/end/k0".to_owned(), "/w/3/k1".to_owned(), key(3)] {
@@ -410,8 +415,11 @@ fn nothing_is_lost_or_told_twice_while_nodes_are_killed() {
         &|found| found == key(3),
     ];
     for (watcher, wanted) in watchers.into_iter().zip(wanted) {
-        let seen = watcher.join().expect("a watcher that ended well");
-        let last = *seen.last_key_value().expect("something was told").0;
+        let seen = watcher.join().expect("a watcher panicked");
+        let last = *seen
+            .last_key_value()
+            .expect("the watcher received a change")
+            .0;
         let mut owed = owed(&mut client, wanted, from);
         owed.retain(|revision, _| *revision <= last);
         for changes in owed.values_mut() {
@@ -426,7 +434,7 @@ fn nothing_is_lost_or_told_twice_while_nodes_are_killed() {
     }
 }
 
-/// The words to a watcher, in the form of what it is owed.
+/// Converts the changes that a watcher received to the format of the expected changes.
 fn told(seen: &BTreeMap<u64, Value>) -> BTreeMap<u64, Vec<String>> {
     let told = seen.iter().map(|(revision, changes)| {
         let changes = changes.as_array().expect("changes").iter();
@@ -442,7 +450,7 @@ fn told(seen: &BTreeMap<u64, Value>) -> BTreeMap<u64, Vec<String>> {
 }
 
 #[test]
-fn a_slow_reader_loses_nothing_and_takes_no_memory() {
+fn slow_reader_loses_no_event_and_is_not_buffered() {
     let cluster = Cluster::start(Options::nodes(1));
     let mut client = cluster.client(1);
     let mut slow = Messages::open(&cluster.address(1), "/v1/watch?prefix=/slow/");
@@ -460,12 +468,15 @@ fn a_slow_reader_loses_nothing_and_takes_no_memory() {
     }
     let scrape = caucus_tests::metrics::Scrape::of(&mut client);
     let demoted = scrape.sum("caucus_router_watches_demoted_total", &[]);
-    assert!(demoted > 0.0, "nobody buffers 40 MB for it");
+    assert!(
+        demoted > 0.0,
+        "the router must not buffer 40 MB for a slow reader"
+    );
     let mut n = 0;
     while n < WRITES {
         let message = slow.expect_next();
         if message["event"] == "end" {
-            // Who is cut off for being slow is told where to go on.
+            // A watch that is closed for lagging receives the revision to resume from.
             assert_eq!(message["code"], "lagging", "{message}");
             let resume = message["resume"].as_u64().expect("a revision");
             let query = format!("/v1/watch?prefix=/slow/&from={resume}");

@@ -48,7 +48,7 @@ impl Address {
             Err(bad("the scheme is not supported"))
         } else if is_scheme {
             Err(bad(
-                "a URL has `://` after its scheme, and a folder with this name needs a leading `./`",
+                "a URL needs `://` after its scheme, and a folder with this name needs a leading `./`",
             ))
         } else if first.starts_with('~') {
             Err(bad(

@@ -1,29 +1,29 @@
-//! Backups that belong together: a full one and the changes after it, up to some revision.
+//! Backup chains: a full backup and the incremental backups that follow it, up to a revision.
 
 use crate::{Error, Kind, Manifest};
 
-/// As of when a store is to be restored.
+/// The point in history to restore to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum When {
-    /// The newest state there is.
+    /// The newest state that was backed up.
     Latest,
-    /// Just after this revision.
+    /// The state just after this revision.
     Revision(u64),
-    /// The last state that a backup ended with at this time or before, in milliseconds of Unix time.
+    /// The state of the last backup at or before this time, in milliseconds of Unix time.
     Time(u64),
 }
 
-/// What has to be read, one after the other.
+/// The backups that a restore reads, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chain {
-    /// A full backup, and changes, each after the one before.
+    /// A full backup followed by consecutive incremental backups.
     pub(crate) links: Vec<Manifest>,
-    /// What happened later is left out.
+    /// The revision to restore to. Later changes are skipped.
     pub(crate) until: u64,
 }
 
 impl Chain {
-    /// The shortest chain to a state. `all` are the backups of one cluster, in the order of their names.
+    /// Returns the shortest chain to a state. `all` contains the backups of one cluster, ordered by name.
     pub(crate) fn to(all: &[Manifest], when: When) -> Result<Chain, Error> {
         let reached = |until: u64| move |backup: &&Manifest| backup.revision <= until;
         let last = match when {
@@ -33,7 +33,10 @@ impl Chain {
         let Some(last) = last else {
             return Err(Error::NoBackup(
                 match all.iter().min_by_key(|backup| backup.time_ms) {
-                    Some(first) => format!("from so early: the first is of {}", first.time()),
+                    Some(first) => format!(
+                        "at or before that time: the earliest is from {}",
+                        first.time()
+                    ),
                     None => "there".to_owned(),
                 },
             ));
@@ -49,8 +52,8 @@ impl Chain {
         let Some(full) = full else {
             let first = fulls().next().map(|backup| backup.revision);
             return Err(none(match first {
-                Some(first) => format!("the first full one is of revision {first}"),
-                None => "there is no full one".to_owned(),
+                Some(first) => format!("the earliest full backup is at revision {first}"),
+                None => "no full backup exists".to_owned(),
             }));
         };
         let mut links = vec![full.clone()];
@@ -58,7 +61,7 @@ impl Chain {
         while at < until {
             let next = all.iter().filter(|backup| backup.kind == Kind::Changes);
             let next = next.filter(|backup| backup.revision > at);
-            // One that begins earlier tells some changes twice, in the same order.
+            // An overlapping backup repeats some changes, in the same order.
             let next = next.filter(|backup| backup.after.is_some_and(|after| after <= at));
             let Some(next) = next.max_by_key(|backup| backup.revision.min(until)) else {
                 return Err(none(format!(
@@ -71,23 +74,23 @@ impl Chain {
         Ok(Chain { links, until })
     }
 
-    /// The revision that the store will be as of.
+    /// Returns the revision that the chain restores to.
     pub fn until(&self) -> u64 {
         self.until
     }
 
-    /// The highest revision that any of its backups knows.
+    /// Returns the highest revision of any backup in the chain.
     pub fn highest(&self) -> u64 {
         let revisions = self.links.iter().map(|link| link.revision);
         revisions.max().unwrap_or(self.until)
     }
 
-    /// Its backups.
+    /// Returns the backups of the chain.
     pub fn links(&self) -> &[Manifest] {
         &self.links
     }
 
-    /// The backup that it ends with.
+    /// Returns the last backup of the chain.
     pub fn last(&self) -> &Manifest {
         self.links.last().expect("a chain has a full backup")
     }

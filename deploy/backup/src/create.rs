@@ -1,4 +1,4 @@
-//! Making a backup.
+//! Backup creation.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -20,52 +20,52 @@ use crate::{Chain, Error, Inventory, Key, Kind, Name, Place, When, part};
 /// Higher than any revision: no change follows it, so a read returns little but the cluster's ID.
 const LAST_REVISION: u64 = u64::MAX >> 1;
 
-/// The part of a cluster that is to be read.
+/// A request to read a cluster's keys or changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Ask {
-    /// As of when; `None`: now.
+    /// The revision to read at; `None` for the current revision.
     pub revision: Option<u64>,
-    /// Only what has changed since.
+    /// If set, only the changes after this revision are read.
     pub after: Option<u64>,
-    /// The first key; empty: all.
+    /// The first key to read; empty for all keys.
     pub from: Bytes,
 }
 
-/// What a cluster gives.
+/// A cluster's response to a read.
 pub struct Contents {
-    /// The cluster's id.
+    /// The cluster's ID.
     pub cluster: String,
-    /// As of when it is.
+    /// The revision of the contents.
     pub revision: u64,
-    /// Encoded entries, cut anywhere; the last one says whether all is there.
+    /// Encoded entries in chunks with arbitrary boundaries. The last entry reports whether the stream is complete.
     pub entries: BoxStream<'static, Result<Bytes, String>>,
 }
 
-/// A cluster gives nothing.
+/// The reason that a cluster rejected a read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Refused {
-    /// It has forgotten what happened then.
+    /// The requested revision has been compacted.
     Compacted,
-    /// For another reason.
+    /// Any other failure.
     Other(String),
 }
 
-/// The cluster that a backup is made of.
+/// The cluster to back up.
 pub trait Source: Send + Sync {
-    /// Begins to read.
+    /// Starts a read.
     fn read(&self, ask: Ask) -> BoxFuture<'_, Result<Contents, Refused>>;
 }
 
-/// How a backup is to be made.
+/// The options for creating a backup.
 #[derive(Debug, Clone)]
 pub struct Wish {
-    /// With all keys, whatever there is already.
+    /// Whether to create a full backup even if an incremental one would suffice.
     pub full: bool,
-    /// Encrypts it.
+    /// The encryption key.
     pub key: Option<Arc<Key>>,
-    /// The release that makes it.
+    /// The release that creates the backup.
     pub release: String,
-    /// The time, in milliseconds of Unix time.
+    /// Returns the current time, in milliseconds of Unix time.
     pub now_ms: fn() -> u64,
 }
 
@@ -87,7 +87,7 @@ pub struct Created {
 pub async fn create(place: &Place, source: &dyn Source, wish: &Wish) -> Result<Created, Error> {
     let mut writer = [0; 16];
     rand::fill(&mut writer)
-        .map_err(|_| Error::Cluster("this machine gives no random numbers".to_owned()))?;
+        .map_err(|_| Error::Cluster("the system's random number generator failed".to_owned()))?;
     let destination = (place, wish.key.as_deref());
     let mut claim = Claim::take(destination, sha256(&writer), (wish.now_ms)()).await?;
     let mut making = Making {
@@ -104,7 +104,7 @@ pub async fn create(place: &Place, source: &dyn Source, wish: &Wish) -> Result<C
             Ok(made)
         }
         Err(error) => {
-            // What went wrong first says more than that this can't be written either.
+            // The original error is more useful than a failure to release the claim.
             _ = claim.give_up(making.begun).await;
             Err(error)
         }
@@ -118,7 +118,7 @@ struct Making<'a> {
     /// The ID of the source.
     cluster: String,
     inventory: Inventory,
-    /// The backup under way, as far as it is written.
+    /// The progress of the current backup.
     begun: Option<Begun>,
 }
 
@@ -187,9 +187,9 @@ impl Making<'_> {
             (Ok(chain), ..) if chain.links().iter().all(has_same_key) => return Some(last.clone()),
             (_, Some(_), None) => "is encrypted, but no key was given: this one is NOT encrypted",
             (_, Some(mark), Some(key)) if mark != key.mark() => {
-                "has another key: keep that key for the earlier backups"
+                "uses a different key: keep that key for the earlier backups"
             }
-            (Err(_), ..) => "builds on a missing or damaged one",
+            (Err(_), ..) => "builds on a missing or corrupt backup",
             (Ok(_), ..) => return None,
         };
         warnings.push(format!(
@@ -213,11 +213,11 @@ impl Making<'_> {
         match manifest.kind {
             Kind::Full => {
                 let mut from = BASE64_STANDARD.decode(last).unwrap_or_default();
-                // The next key.
+                // Resume at the successor of the last key.
                 from.push(0);
                 ask.from = from.into();
             }
-            // Of the last revision some may be missing.
+            // Some changes of the last revision may be missing.
             Kind::Changes => ask.after = last.parse().ok().map(|last: u64| last.saturating_sub(1)),
         }
         if interrupted.has_same_key
@@ -323,7 +323,7 @@ enum Changed {
 fn refused(refused: Refused) -> Error {
     Error::Cluster(match refused {
         Refused::Compacted => {
-            "the cluster has forgotten the revision of this backup: try again".to_owned()
+            "the revision of this backup has been compacted: try again".to_owned()
         }
         Refused::Other(why) => why,
     })
@@ -347,11 +347,11 @@ fn begin(kind: Kind, after: Option<u64>, contents: &Contents, wish: &Wish) -> Ma
     }
 }
 
-/// Writes a full backup as an archive of `tar`, without a place: unpacked, it is one that has this backup.
+/// Writes a full backup as a `tar` archive. The unpacked archive is a destination that contains this backup.
 ///
 /// # Errors
 ///
-/// See [`Error`]; what was written is no backup then.
+/// See [`Error`]. After an error, the output is not a valid backup.
 pub async fn write_tar(
     out: impl std::io::Write,
     source: &dyn Source,
@@ -385,31 +385,31 @@ pub async fn write_tar(
     Ok(manifest)
 }
 
-/// What arrives, cut into parts: one is packed while the next one arrives.
+/// Splits the incoming stream into parts. One part is packed while the next one is received.
 struct Parts {
     contents: Contents,
     key: Option<Arc<Key>>,
     begun: Begun,
     arrived: BytesMut,
-    /// Whole entries.
+    /// The complete entries that are not packed yet.
     entries: BytesMut,
-    /// How many these are.
+    /// The number of entries in `entries`.
     count: u64,
     last_key: Bytes,
     last_revision: u64,
     packing: Option<JoinHandle<Result<File, Error>>>,
-    /// Parts that were packed or are being packed.
+    /// The number of parts that are packed or being packed.
     parts: usize,
     has_ended: bool,
 }
 
-/// A part to be written.
+/// A packed part that is ready to be written.
 struct File {
     part: Part,
     bytes: Vec<u8>,
-    /// Entries, and their bytes before they were packed.
+    /// The number of entries and their uncompressed size in bytes.
     entries: (u64, u64),
-    /// See [`Begun::last`].
+    /// The value of [`Begun::last`] once this part is written.
     last: String,
 }
 
@@ -430,7 +430,7 @@ impl Parts {
         }
     }
 
-    /// Notes that a part is where it belongs.
+    /// Records that a part has been written to the destination.
     fn written(&mut self, file: File) {
         let manifest = &mut self.begun.manifest;
         manifest.entries += file.entries.0;
@@ -439,7 +439,7 @@ impl Parts {
         self.begun.last = file.last;
     }
 
-    /// The next part to be written.
+    /// Returns the next part to write.
     async fn next(&mut self) -> Result<Option<File>, Error> {
         loop {
             if !self.has_ended && self.entries.len() < part::BYTES {
@@ -483,9 +483,10 @@ impl Parts {
         })
     }
 
-    /// Takes what arrives next.
+    /// Receives the next chunk and buffers its complete entries.
     async fn fill(&mut self) -> Result<(), Error> {
-        let cut = || Error::Cluster("the cluster has stopped sending before the end".to_owned());
+        let cut =
+            || Error::Cluster("the backup stream from the cluster ended prematurely".to_owned());
         let arrived = self.contents.entries.next().await.ok_or_else(cut)?;
         self.arrived
             .extend_from_slice(&arrived.map_err(Error::Cluster)?);
@@ -506,7 +507,7 @@ impl Parts {
                 Some(EntryKind::Deleted(deleted)) => self.last_revision = deleted.revision,
                 Some(EntryKind::Lease(_)) => {}
                 None => {
-                    let why = "the nodes have a later release than this one: use theirs";
+                    let why = "the nodes run a later release than this binary: use their release";
                     return Err(Error::Cluster(why.to_owned()));
                 }
             }

@@ -4,8 +4,8 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
 use std::path::Path;
 
-/// Returns the names in a folder, without looking at what they are. `object_store` fails a listing because of one symbolic link
-/// loop or one name with a control character.
+/// Returns the names in a folder without inspecting the entries. `object_store` fails an entire listing because of one
+/// symbolic link loop or one name with a control character.
 pub(crate) fn names(folder: &Path) -> io::Result<Vec<String>> {
     let entries = match fs::read_dir(folder) {
         Ok(entries) => entries,

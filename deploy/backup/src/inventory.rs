@@ -1,7 +1,7 @@
-//! The backups in a destination, by cluster: which one a restore uses, and which ones have expired. Pure.
+//! The backups in a destination, grouped by cluster: selection for a restore, and expiry. Pure.
 //!
-//! Clocks never decide between two backups. The backups of one cluster are ordered by revision, and the backups of different
-//! clusters are not ordered at all.
+//! Clocks never determine the order of two backups. The backups of one cluster are ordered by revision, and the backups
+//! of different clusters are not ordered at all.
 
 use crate::{Chain, Error, Kind, Manifest, Name, When};
 

@@ -1,32 +1,34 @@
-//! Backups: what they look like, where they lie, how they are made and read.
+//! Backups: their format, their destinations, and how they are created and restored.
 //!
 //! ```text
-//!  Source ─▶ create ─▶ parts, then a manifest ─▶ Place   a folder, or object storage
-//!                                                  │
-//!                             Inventory, Chain ◀───┤
-//!  Target ◀─ restore ◀─ verified parts ◀───────────╯
+//!  BackupSource ─▶ create ─▶ parts, then a manifest ─▶ Destination   a folder, or object storage
+//!                                                        │
+//!                                   Inventory, Chain ◀───┤
+//!  RestoreTarget ◀─ restore ◀─ verified parts ◀──────────╯
 //! ```
 //!
-//! A backup is a folder of its own in its place. It has parts (entries of `caucus_api::backup`, compressed, and encrypted if there
-//! is a key) and a manifest that names them with their checksums. The manifest is written last: what has none is no backup.
+//! Each backup is a folder in its destination. The folder contains parts (entries of `caucus_api::backup`, compressed,
+//! and encrypted if there is a key) and a manifest that lists the parts with their checksums. The manifest is written
+//! last, so a folder without a manifest is not a backup.
 //!
-//! A *full* one has all keys at one revision, one of *changes* has everything that happened from the revision of another one up to
-//! its own. So a store can be restored as of any revision that is between them.
+//! A *full* backup contains all keys at one revision. An *incremental* backup contains all changes from the revision of
+//! another backup up to its own, so a store can be restored to any revision in between.
 //!
 //! ```
-//! use caucus_backup::{Error, Place, When};
+//! use caucus_backup::{Destination, Error, RestorePoint};
 //!
 //! # tokio::runtime::Runtime::new()?.block_on(async {
 //! let folder = tempfile::tempdir()?;
-//! let place = Place::open(&folder.path().display().to_string())?;
-//! let inventory = place.list().await?;
-//! assert!(matches!(inventory.chain(None, When::Latest), Err(Error::NoBackup(_))));
+//! let destination = Destination::open(&folder.path().display().to_string())?;
+//! let inventory = destination.list().await?;
+//! assert!(matches!(inventory.chain(None, RestorePoint::Latest), Err(Error::NoBackup(_))));
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! # })?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! Deliberately absent: how a cluster is reached. Whoever makes a backup brings a [`Source`], whoever restores one a [`Target`].
+//! This crate does not connect to a cluster. The caller provides a [`Source`] for a backup and a [`Target`] for a
+//! restore.
 
 mod address;
 mod chain;
@@ -58,16 +60,16 @@ pub use restore::{Restored, Target, Where, exceeded_limit, restore, write};
 pub use seal::{Key, Keyring};
 pub use verify::verify;
 
-/// Bytes of a key that an error shows.
+/// The maximum number of key bytes that an error message shows.
 const SHOWN_KEY_BYTES: usize = 200;
 
-/// A backup can't be made, read or restored.
+/// An error in creating, reading or restoring a backup.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
     /// The address is neither a folder nor a bucket.
     #[error("`{place}` is not a backup destination: {why}; give a folder or s3://BUCKET/PREFIX")]
     BadPlace {
-        /// As it was given.
+        /// The address as it was given.
         place: String,
         /// The reason.
         why: String,
@@ -80,24 +82,24 @@ pub enum Error {
         /// The cause.
         why: String,
     },
-    /// A file can't be read or written.
+    /// A file cannot be read or written.
     #[error("{file}: {why}")]
     File {
-        /// Its name, with that of the place.
+        /// The path of the file, including the destination.
         file: String,
         /// The reason.
         why: String,
     },
-    /// Nothing can be written to standard output.
+    /// Writing to standard output failed.
     #[error("standard output: {0}")]
     Output(String),
-    /// Encoding or compression has failed.
+    /// Encoding or compression failed.
     #[error("internal error: {0}")]
     Internal(String),
-    /// Nothing that reaches what is wanted.
+    /// No backup matches the requested name, cluster, revision or time.
     #[error("there is no backup {0}")]
     NoBackup(String),
-    /// The request fits the backups of several clusters.
+    /// The request matches the backups of several clusters.
     #[error(
         "the destination contains backups of several clusters: {0}; choose one with --cluster ID, or name a backup"
     )]
@@ -107,7 +109,7 @@ pub enum Error {
     NewestUnreadable {
         /// The error of the newest backup.
         cause: Box<Error>,
-        /// The name of the newest readable one.
+        /// The name of the newest readable backup.
         intact: String,
     },
     /// The selection contains only part of the ZooKeeper tree with this root, or moves its znodes.
@@ -123,65 +125,69 @@ pub enum Error {
         /// The limit.
         why: String,
     },
-    /// It is named in a manifest.
-    #[error("the backup {backup} is damaged: its file {file} is missing")]
+    /// A file that a manifest lists is missing.
+    #[error("the backup {backup} is corrupt: its file {file} is missing")]
     Missing {
-        /// The backup's id.
+        /// The backup's ID.
         backup: String,
         /// The file.
         file: String,
     },
-    /// Not what was written.
-    #[error("the backup {backup} is damaged: its file {file} {why}")]
+    /// The content of a file differs from what was written.
+    #[error("the backup {backup} is corrupt: its file {file} {why}")]
     Damaged {
-        /// The backup's id.
+        /// The backup's ID.
         backup: String,
         /// The file.
         file: String,
-        /// What is wrong with it.
+        /// The defect that was found.
         why: String,
     },
-    /// It is encrypted, and no key was given.
-    #[error("the backup {0} is encrypted: give its key with --key-file")]
+    /// The backup is encrypted, and no key was given.
+    #[error("the backup {0} is encrypted: specify its key with --key-file")]
     NeedsKey(String),
-    /// It is encrypted with another one.
-    #[error("the key is not the one of the backup {0}")]
+    /// The backup is encrypted with a different key.
+    #[error("wrong key for the backup {0}")]
     WrongKey(String),
-    /// It is not encrypted, although a key was given.
+    /// The backup is not encrypted, although a key was given.
     #[error(
         "the backup {0} is not encrypted, so the key cannot authenticate it: add --allow-unencrypted to accept it"
     )]
     Unencrypted(String),
-    /// No key can be made of this.
-    #[error("a key file has at least 32 characters, such as those of `openssl rand -hex 32`")]
-    WeakKey,
-    /// Made by a later release.
+    /// The key file is too short.
     #[error(
-        "the backup {backup} has format {found}, and this release reads up to {known}: use the release that made it, or a later one"
+        "a key file must contain at least 32 characters; generate one with `openssl rand -hex 32`"
+    )]
+    WeakKey,
+    /// The backup has the format of a later release.
+    #[error(
+        "the backup {backup} has format {found}, but this release supports formats up to {known}: use \
+         the release that created it, or a later one"
     )]
     Newer {
-        /// The backup's id.
+        /// The backup's ID.
         backup: String,
-        /// Its format.
+        /// The backup's format version.
         found: u32,
-        /// The highest that is known here.
+        /// The highest format version that this release supports.
         known: u32,
     },
-    /// One at a time.
+    /// Another backup is in progress in the same destination.
     #[error(
-        "another backup is being made there, and was alive {ago_s} s ago: wait for it; one that was cut off is taken up after a minute"
+        "another backup is in progress in this destination (last heartbeat {ago_s} s ago): wait for it \
+         to finish; an interrupted backup can be resumed after a minute"
     )]
     UnderWay {
-        /// Seconds since its last sign of life.
+        /// Seconds since the last heartbeat of that backup.
         ago_s: u64,
     },
-    /// The cluster that is saved or restored.
+    /// An error from the cluster that is being backed up or restored.
     #[error("{0}")]
     Cluster(String),
 }
 
 impl Error {
-    /// An [`Error::TooLarge`] for a key.
+    /// Returns an [`Error::TooLarge`] for a key.
     pub fn too_large(key: &[u8], why: String) -> Error {
         let key = key[..key.len().min(SHOWN_KEY_BYTES)].escape_ascii();
         Error::TooLarge {
@@ -191,7 +197,7 @@ impl Error {
     }
 
     fn no_such_backup(name: &str) -> Error {
-        Error::NoBackup(format!("`{name}`: see `caucus backup list`"))
+        Error::NoBackup(format!("named `{name}`: see `caucus backup list`"))
     }
 
     fn internal(error: impl std::fmt::Display) -> Error {

@@ -1,4 +1,4 @@
-//! What a backup says of itself.
+//! The manifest, which holds a backup's metadata.
 
 use aws_lc_rs::digest::{SHA256, digest};
 use data_encoding::HEXLOWER;
@@ -9,7 +9,7 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::{Error, Key, Name};
 
-/// The name of its file; parts have others.
+/// The file name of the manifest. No part has this name.
 pub(crate) const FILE: &str = "manifest.json";
 /// The highest format that this release reads, and the one that it writes.
 pub(crate) const FORMAT: u32 = 1;
@@ -25,7 +25,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The word for it in names and listings.
+    /// Returns the word that backup names and listings use for this kind.
     pub fn as_str(self) -> &'static str {
         match self {
             Kind::Changes => "changes",
@@ -34,34 +34,34 @@ impl Kind {
     }
 }
 
-/// A backup, by what it says of itself.
+/// The metadata of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// Its name in its place, in the order of revisions.
+    /// The backup's name in its destination. Names sort by revision.
     pub id: String,
-    /// Rises when something is written in another way.
+    /// The format version, which increases when the encoding changes.
     pub format: u32,
     /// The ID of the cluster.
     pub cluster: String,
-    /// What is in it.
+    /// Whether the backup is full or incremental.
     pub kind: Kind,
-    /// Of changes: the revision that they follow.
+    /// The base revision of an incremental backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<u64>,
-    /// As of when it is.
+    /// The revision of the backup.
     pub revision: u64,
-    /// The time when that was the newest revision, in milliseconds of Unix time.
+    /// The time at which that revision was current, in milliseconds of Unix time.
     pub time_ms: u64,
-    /// The release that made it.
+    /// The release that created the backup.
     pub release: String,
-    /// Keys, or changes of keys, and leases.
+    /// The number of entries: keys or key changes, and leases.
     pub entries: u64,
-    /// All entries, before they were compressed.
+    /// The uncompressed size of all entries, in bytes.
     pub bytes: u64,
-    /// By which a key can be told from others, if it is encrypted.
+    /// The fingerprint of the key, if the backup is encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// Its files, in the order in which they are read.
+    /// The parts, in read order.
     pub parts: Vec<Part>,
     /// Absent from unencrypted backups, and from encrypted ones of earlier releases.
     #[serde(skip)]
@@ -75,14 +75,14 @@ pub(crate) struct Mac {
     digits: String,
 }
 
-/// A file with entries.
+/// A file of entries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
-    /// Its name.
+    /// The file name.
     pub file: String,
-    /// Its length.
+    /// The file size in bytes.
     pub bytes: u64,
-    /// Of all of its bytes, in hexadecimal digits.
+    /// The SHA-256 checksum of the file, in hexadecimal.
     pub sha256: String,
 }
 
@@ -101,7 +101,7 @@ pub(crate) fn sha256(bytes: &[u8]) -> String {
 }
 
 impl Manifest {
-    /// Its time, as people read it: by RFC 3339.
+    /// Returns the backup's time in RFC 3339 format.
     pub fn time(&self) -> String {
         let time = OffsetDateTime::from_unix_timestamp((self.time_ms / 1000) as i64).ok();
         let time = time.and_then(|time| time.format(&Rfc3339).ok());
@@ -147,7 +147,7 @@ impl Manifest {
         Name::parse(&self.id).is_some_and(|name| Name { number: 1, ..name } == expected)
     }
 
-    /// `backup`: the folder that the file lies in.
+    /// Parses and validates a manifest file. `backup` is the name of the folder that contains the file.
     pub(crate) fn from_file(backup: &str, file: &[u8]) -> Result<Manifest, Error> {
         let damaged = |why: String| Error::Damaged {
             backup: backup.to_owned(),
@@ -157,9 +157,9 @@ impl Manifest {
         let signed: Signed<'_> = serde_json::from_slice(file)
             .map_err(|error| damaged(format!("is not a manifest: {error}")))?;
         if sha256(signed.manifest.get().as_bytes()) != signed.sha256 {
-            return Err(damaged("has another checksum than it says".to_owned()));
+            return Err(damaged("has a checksum mismatch".to_owned()));
         }
-        /// What all formats have in common.
+        /// The fields that all format versions share.
         #[derive(Deserialize)]
         struct Common {
             format: u32,

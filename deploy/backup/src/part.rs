@@ -1,4 +1,4 @@
-//! Files with entries.
+//! Parts: the files that contain a backup's entries.
 
 use std::io::Read as _;
 
@@ -8,11 +8,11 @@ use caucus_api::backup::{self, Entry};
 use crate::manifest::{Manifest, Part, sha256};
 use crate::{Error, Key};
 
-/// Entries of a part, before they are compressed: a few parts are in memory at a time.
+/// The target size of a part before compression. A few parts are in memory at a time.
 pub(crate) const BYTES: usize = 8 << 20;
-/// A part can't be larger: it ends with the entry that makes it full.
+/// The maximum uncompressed size of a part, which ends with the entry that reaches the target size.
 const BYTES_MAX: u64 = (BYTES + backup::ENTRY_BYTES_MAX + 16) as u64;
-/// Fast, and values of configuration and Kubernetes become a fifth.
+/// The zstd level. It is fast and compresses configuration and Kubernetes values to about a fifth.
 const LEVEL: i32 = 1;
 /// Starts the plaintext of an encrypted part and states that the manifest has a MAC, so that removing the MAC is detected. It is
 /// a skippable frame of zstd, which earlier releases ignore.
@@ -24,7 +24,7 @@ pub(crate) fn is_file_name(name: &str) -> bool {
     matches!(name.split_once('.'), Some((number, "zst" | "zst.sealed")) if number.parse::<u32>().is_ok())
 }
 
-/// What is written of some entries, under a name.
+/// Compresses entries and encrypts them if there is a key. Returns the part's metadata and content.
 pub(crate) fn pack(
     (backup, number): (&str, usize),
     entries: &[u8],
@@ -44,7 +44,7 @@ pub(crate) fn pack(
     Ok((part, bytes))
 }
 
-/// The entries of a part.
+/// Verifies and decodes a part, and returns its entries.
 pub(crate) fn unpack(
     of: &Manifest,
     part: &Part,
@@ -58,18 +58,18 @@ pub(crate) fn unpack(
     };
     if bytes.len() as u64 != part.bytes {
         return Err(damaged(&format!(
-            "has {} bytes and should have {}",
+            "has {} bytes instead of {}",
             bytes.len(),
             part.bytes
         )));
     }
     if sha256(&bytes) != part.sha256 {
-        return Err(damaged("has another checksum than the manifest says"));
+        return Err(damaged("does not match the checksum in the manifest"));
     }
     let bytes = match key {
         Some(key) => {
             let opened = key.open(&format!("{}/{}", of.id, part.file), bytes);
-            opened.ok_or_else(|| damaged("can't be decrypted"))?
+            opened.ok_or_else(|| damaged("cannot be decrypted"))?
         }
         None => bytes,
     };
@@ -80,7 +80,7 @@ pub(crate) fn unpack(
     let unpacking = zstd::stream::Decoder::new(&bytes[..]).map_err(Error::internal)?;
     let read = unpacking.take(BYTES_MAX + 1).read_to_end(&mut entries);
     if read.is_err() || entries.len() as u64 > BYTES_MAX {
-        return Err(damaged("can't be unpacked"));
+        return Err(damaged("cannot be decompressed"));
     }
     let mut rest = BytesMut::from(bytes::Bytes::from(entries));
     let mut found = Vec::new();

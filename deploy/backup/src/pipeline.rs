@@ -23,7 +23,7 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    /// Takes at most `count_max` entries; `None`: there are no more.
+    /// Takes at most `count_max` entries. Returns `None` if no entries remain.
     pub(crate) fn take(
         entries: &mut impl Iterator<Item = (Bytes, Kind)>,
         count_max: usize,

@@ -16,7 +16,7 @@ use crate::inventory::{Inventory, Unreadable};
 use crate::manifest::{self, Manifest};
 use crate::{Error, Name, folder, part, s3};
 
-/// Manifests that are read at a time.
+/// The maximum number of manifests that are read concurrently.
 const READS: usize = 16;
 
 /// A destination. Only folders directly below it that have a backup's name belong to it; all other files are ignored.
@@ -232,7 +232,8 @@ impl Place {
         Ok(Inventory::new(found.into_iter().flatten()))
     }
 
-    /// Deletes a backup, even a damaged one. The manifest goes first, so that an interruption leaves no partial backup.
+    /// Deletes a backup, even a corrupt one. The manifest is deleted first, so that an interruption leaves no partial
+    /// backup.
     ///
     /// # Errors
     ///
@@ -269,7 +270,7 @@ fn join(root: &Path, file: &str) -> Path {
 fn unless_denied<T: Default>(result: object_store::Result<T>) -> object_store::Result<T> {
     match result {
         Err(object_store::Error::PermissionDenied { .. }) => Ok(T::default()),
-        // A refused listing has no variant of its own.
+        // A denied listing has no error variant of its own.
         Err(error) if error.to_string().contains("403 Forbidden") => Ok(T::default()),
         result => result,
     }

@@ -1,4 +1,4 @@
-//! A restore that writes nothing. It runs the code of the real restore, so it fails on the same data.
+//! A dry run of a restore. It runs the code of the real restore, so it fails on the same data.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher as _, RandomState};
@@ -26,7 +26,7 @@ impl Rehearsal {
     }
 
     fn hashes(&self) -> MutexGuard<'_, HashSet<u64>> {
-        self.keys.lock().expect("no panic under this lock")
+        self.keys.lock().expect("the mutex is not poisoned")
     }
 
     fn count(&self, entries: Bytes) -> Result<(), backup::BadEntry> {

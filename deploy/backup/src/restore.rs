@@ -1,4 +1,4 @@
-//! The way back.
+//! Restoring a backup into a cluster.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::pin::pin;
@@ -17,33 +17,33 @@ use crate::{Chain, Error, Keyring, Place, verify};
 
 /// Changes are collected up to this size, and only the last change of each key is written.
 const ROUND_BYTES: usize = 8 << 20;
-/// The keys of one request. All requests in flight must fit into the write queue of one group.
+/// The maximum number of keys in a request. All requests in flight must fit into the write queue of one group.
 const BATCH_KEYS_MAX: usize = 512;
-/// The keys with leases of one request. A node writes them one after the other, within one deadline.
+/// The maximum number of leased keys in a request. A node writes them sequentially, within one deadline.
 const LEASED_BATCH_KEYS_MAX: usize = 128;
 /// Half of the shortest TTL.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
-/// Of a lease that ended before the backup did: nobody knows how long it had to live.
+/// The TTL for a lease that ended before the backup's revision, and whose original TTL is therefore unknown.
 const UNKNOWN_TTL_S: u64 = 60;
-/// Leases that are made at a time.
+/// The maximum number of leases that are granted concurrently.
 const LEASES: usize = 64;
 
-/// The cluster that gets what a backup has.
+/// The cluster that a backup is restored into.
 pub trait Target: Send + Sync {
-    /// Puts and deletes keys. No key is there twice.
+    /// Puts and deletes keys. Each key appears at most once.
     fn write(&self, entries: Bytes) -> BoxFuture<'_, Result<(), String>>;
-    /// Makes a lease of this id, or of another one if that is taken: the id that it got.
+    /// Grants a lease with this ID, or with another ID if this one is taken. Returns the granted ID.
     fn grant(&self, id: u64, ttl_s: u64) -> BoxFuture<'_, Result<u64, String>>;
-    /// Keeps leases alive, as their clients can't yet.
+    /// Sends keepalives for leases whose clients cannot do so yet.
     fn keep_alive(&self, leases: Vec<u64>) -> BoxFuture<'_, Result<(), String>>;
 }
 
-/// Which keys, and where they go.
+/// The keys to restore and their target prefix.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Where {
-    /// Only keys with this prefix.
+    /// Only keys with this prefix are restored.
     pub prefix: Bytes,
-    /// What takes the place of that prefix; `None`: nothing does.
+    /// The replacement for the prefix; `None` leaves the keys unchanged.
     pub to: Option<Bytes>,
 }
 
@@ -73,21 +73,21 @@ impl Where {
     }
 }
 
-/// What came of it.
+/// The result of a restore.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Restored {
-    /// Keys that were put, each as often as a change of it was restored, and keys that were deleted.
+    /// The number of puts and deletes that were written. A key counts once for each restored change.
     pub entries: u64,
-    /// Leases that have begun anew.
+    /// The number of leases that were granted again.
     pub leases: u64,
 }
 
-/// Writes the state that a chain leads to. Damage can show after half of it is written, so call this with a
-/// [`Rehearsal`](crate::Rehearsal) first.
+/// Restores the state at the end of a chain. Corruption may be detected only after part of the data is written, so call
+/// this with a `Rehearsal` first.
 ///
 /// # Errors
 ///
-/// See [`Error`]. Some of it may be written then.
+/// See [`Error`]. After an error, the restore may be partially written.
 pub async fn restore(
     (place, chain): (&Place, &Chain),
     keys: &Keyring,
@@ -98,11 +98,12 @@ pub async fn restore(
     write((entries, chain.until), wanted, target).await
 }
 
-/// Writes entries of another source, in the order in which they happened; what happened after a revision is left out.
+/// Writes entries from any source, which must be in the order of their changes. Changes after the revision `until` are
+/// skipped.
 ///
 /// # Errors
 ///
-/// See [`Error`]. Some of it may be written then.
+/// See [`Error`]. After an error, the entries may be partially written.
 pub async fn write(
     (entries, until): (impl Stream<Item = Result<Vec<Entry>, Error>>, u64),
     wanted: &Where,
@@ -147,16 +148,16 @@ struct Writing<'a> {
     pipeline: Pipeline<'a>,
     wanted: &'a Where,
     until: u64,
-    /// The lives of leases, by the ids that they had.
+    /// The TTL of each lease, by original ID.
     ttls: HashMap<u64, u64>,
-    /// The ids that they have got.
+    /// The granted ID of each lease, by original ID.
     leases: HashMap<u64, u64>,
-    /// Keys with a lease. Who is first in a queue for a lock is told by the order in which they were made, so they come last, one after
-    /// the other.
+    /// The keys with a lease. Creation order determines the position in a lock queue, so these keys are written last
+    /// and sequentially.
     leased: HashMap<Bytes, Item>,
     /// Keys whose latest version exceeds a limit, with the cause. A later change can still replace that version.
     oversized: BTreeMap<Bytes, String>,
-    /// What is to be written next: of each key the last that happened.
+    /// The pending changes: the latest change of each key.
     round: BTreeMap<Bytes, Kind>,
     bytes: usize,
     entries: u64,
@@ -211,7 +212,7 @@ impl Writing<'_> {
         }
     }
 
-    /// Hands the pending changes to the pipeline.
+    /// Submits the pending changes to the pipeline.
     async fn round(&mut self) -> Result<(), Error> {
         self.entries += self.round.len() as u64;
         self.bytes = 0;
@@ -253,7 +254,7 @@ impl Writing<'_> {
         done.map_err(Error::Cluster)
     }
 
-    /// Makes the leases that keys have.
+    /// Grants the leases that these keys are attached to.
     async fn grant(&mut self, leased: &[Item]) -> Result<(), Error> {
         let leases = leased
             .iter()
@@ -284,7 +285,7 @@ pub fn exceeded_limit(key: &[u8], value_bytes: usize) -> Option<String> {
         .then(|| format!("the value has {value_bytes} bytes, and the limit is {VALUE_BYTES_MAX}"))
 }
 
-/// Keeps leases alive until that fails.
+/// Sends keepalives until one fails, and returns that error.
 async fn keep_alive(target: &dyn Target, leases: Vec<u64>) -> String {
     loop {
         if let Err(error) = target.keep_alive(leases.clone()).await {

@@ -11,14 +11,14 @@ use data_encoding::HEXLOWER;
 use crate::manifest::sha256;
 use crate::{Error, Manifest};
 
-/// A shorter text could be guessed.
+/// The minimum length of a key file's text. A shorter text could be guessed.
 const TEXT_BYTES_MIN: usize = 32;
 
-/// What encrypts backups: AES-256 in Galois/counter mode, with a key that is made of a file's text.
+/// A backup encryption key: AES-256-GCM, derived from the text of a key file.
 pub struct Key {
     key: LessSafeKey,
     mac: hmac::Key,
-    /// By which it can be told from others, and from which it can't be found.
+    /// A fingerprint that identifies the key without revealing it.
     mark: String,
 }
 
@@ -29,11 +29,11 @@ impl fmt::Debug for Key {
 }
 
 impl Key {
-    /// Of the text of a key file; what stands around it, such as a line end, is no part of it.
+    /// Derives a key from the text of a key file. Surrounding whitespace, such as a trailing newline, is ignored.
     ///
     /// # Errors
     ///
-    /// It is too short.
+    /// The text is too short.
     pub fn of(text: &[u8]) -> Result<Key, Error> {
         let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
         let text = text.trim_ascii();
@@ -70,9 +70,9 @@ impl Key {
         constant_time::verify_slices_are_equal(self.mac(text).as_bytes(), mac.as_bytes()).is_ok()
     }
 
-    /// `name`: where it belongs, so that a part can't take the place of another.
+    /// Encrypts a part. Its path, `name`, is authenticated, so that one part cannot be substituted for another.
     pub(crate) fn seal(&self, name: &str, mut bytes: Vec<u8>) -> Result<Vec<u8>, Error> {
-        let failed = |_| Error::Cluster("this machine gives no random numbers".to_owned());
+        let failed = |_| Error::Cluster("the system's random number generator failed".to_owned());
         let mut nonce = [0; NONCE_LEN];
         rand::fill(&mut nonce).map_err(failed)?;
         let place = Aad::from(name.as_bytes());
@@ -83,7 +83,7 @@ impl Key {
         Ok(bytes)
     }
 
-    /// `None`: it wasn't sealed with this key, or not for this place, or it has changed since.
+    /// Decrypts a part. Returns `None` if the key or the name is wrong, or the content was modified.
     pub(crate) fn open(&self, name: &str, mut bytes: Vec<u8>) -> Option<Vec<u8>> {
         let length = bytes.len().checked_sub(NONCE_LEN)?;
         let nonce = Nonce::try_assume_unique_for_key(&bytes[length..]).ok()?;

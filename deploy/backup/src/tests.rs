@@ -1,4 +1,4 @@
-//! Against a store that remembers everything.
+//! Tests against a fake store with a complete history.
 
 mod destinations;
 mod keys;
@@ -20,13 +20,13 @@ use crate::create::Contents;
 
 type Keys = BTreeMap<Bytes, (Bytes, u64)>;
 
-/// A cluster whose whole history is known: at each revision one key.
+/// A fake cluster with a complete history. Each revision changes one key.
 #[derive(Clone, Default)]
 struct Store {
     cluster: &'static str,
     changes: Vec<(Bytes, Option<Bytes>)>,
     compacted: u64,
-    /// Bytes after which it falls silent.
+    /// The number of bytes after which the stream is truncated.
     cut: Option<usize>,
 }
 
@@ -60,7 +60,7 @@ impl Store {
 fn item(key: &Bytes, value: &Bytes, revision: u64) -> Entry {
     let record = Record {
         mod_revision: revision,
-        // Some keys have one, and some of these leases nobody has heard of.
+        // Some keys have a lease, and some of these leases are missing from the backup.
         lease: revision % 4,
         value: value.clone(),
         ..Record::default()
@@ -152,7 +152,7 @@ impl Target for Restoring {
 
 static NOW_MS: AtomicU64 = AtomicU64::new(1_000_000);
 
-/// Each look at the clock is a second later.
+/// A fake clock that advances by one second on each call.
 fn now_ms() -> u64 {
     NOW_MS.fetch_add(1000, Ordering::Relaxed)
 }
@@ -208,7 +208,7 @@ async fn restored_from(place: &Place, chain: &Chain, keys: &Keyring) -> Result<K
     Ok(restored)
 }
 
-/// Numbers without an order, the same in each run.
+/// Returns a deterministic pseudo-random number generator.
 fn numbers(seed: u64) -> impl FnMut(u64) -> u64 {
     let mut state = seed;
     move |below| {
@@ -220,7 +220,7 @@ fn numbers(seed: u64) -> impl FnMut(u64) -> u64 {
 }
 
 #[tokio::test]
-async fn any_revision_can_be_restored_from_a_full_backup_and_changes() {
+async fn any_revision_can_be_restored_from_full_and_incremental_backups() {
     for seed in 0..8 {
         let mut next = numbers(seed);
         let folder = tempfile::tempdir().unwrap();
@@ -269,7 +269,7 @@ fn large() -> Store {
 }
 
 #[tokio::test]
-async fn what_was_cut_off_goes_on_where_it_was() {
+async fn interrupted_backup_is_resumed() {
     let folder = tempfile::tempdir().unwrap();
     let place = Place::open(folder.path().to_str().unwrap()).unwrap();
     let mut store = large();
@@ -283,7 +283,7 @@ async fn what_was_cut_off_goes_on_where_it_was() {
     let made = create(&place, &store, &wish(false, None)).await.unwrap();
     let revisions: Vec<_> = made.iter().map(|made| (made.kind, made.revision)).collect();
     assert_eq!(revisions, [(Kind::Full, 30), (Kind::Changes, 31)]);
-    // Of what was there already nothing was read again.
+    // The parts that were already written were not read again.
     assert!(made[0].entries < 30 + 10, "{}", made[0].entries);
     assert!(restored(&place, When::Latest, None).await.unwrap() == store.at(31));
     assert_eq!(
@@ -293,7 +293,7 @@ async fn what_was_cut_off_goes_on_where_it_was() {
 }
 
 #[tokio::test]
-async fn one_backup_is_made_at_a_time() {
+async fn concurrent_backup_is_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let place = Place::open(folder.path().to_str().unwrap()).unwrap();
     let store = large();
@@ -309,7 +309,7 @@ async fn one_backup_is_made_at_a_time() {
 }
 
 #[tokio::test]
-async fn whatever_is_damaged_is_named_and_nothing_is_restored() {
+async fn corrupt_file_is_reported_and_fails_the_restore() {
     let folder = tempfile::tempdir().unwrap();
     let place = Place::open(folder.path().to_str().unwrap()).unwrap();
     let mut store = Store::default();
@@ -323,7 +323,7 @@ async fn whatever_is_damaged_is_named_and_nothing_is_restored() {
     let backup = folder.path().join(&made[0].id);
     let told = async |key: Option<&Arc<Key>>| {
         let failed = restored(&place, When::Latest, key).await;
-        failed.expect_err("it can't be restored").to_string()
+        failed.expect_err("the restore should fail").to_string()
     };
     assert!(told(None).await.contains("--key-file"));
     assert!(told(Some(&wrong)).await.contains("not the one"));
@@ -365,7 +365,7 @@ async fn whatever_is_damaged_is_named_and_nothing_is_restored() {
 }
 
 #[tokio::test]
-async fn an_archive_is_a_place_when_it_is_unpacked() {
+async fn unpacked_archive_is_a_valid_destination() {
     let mut store = Store::default();
     store.put(1, vec![7; 1000]);
     let mut archive = Vec::new();
@@ -382,7 +382,7 @@ async fn an_archive_is_a_place_when_it_is_unpacked() {
 }
 
 #[tokio::test]
-async fn a_deleted_backup_is_gone_and_others_stay() {
+async fn deleting_a_backup_keeps_the_others() {
     let folder = tempfile::tempdir().unwrap();
     let place = Place::open(folder.path().to_str().unwrap()).unwrap();
     let mut store = Store::default();

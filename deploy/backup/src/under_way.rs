@@ -1,4 +1,4 @@
-//! The backup that is being made in a place: there is one at a time, and one that was cut off is taken up.
+//! The claim on a destination. It allows one backup at a time and lets the next writer resume an interrupted backup.
 
 use std::time::Duration;
 
@@ -7,23 +7,23 @@ use serde::{Deserialize, Serialize};
 use crate::manifest::Manifest;
 use crate::{Error, Key, Place};
 
-/// Its file: there as long as one is under way.
+/// The claim file, which exists while a backup is in progress.
 pub(crate) const FILE: &str = "under-way.json";
-/// One that has given no sign of life for so long was cut off.
+/// The time without a heartbeat after which a backup counts as interrupted.
 const SILENT_MS: u64 = 60_000;
-/// Signs of life are that far apart.
+/// The minimum interval between heartbeats.
 const SIGN_MS: u64 = 5_000;
 /// The time that a writer gets to fill the file that it has just created.
 const FILL_TIME: Duration = Duration::from_secs(1);
 
-/// How far it is.
+/// The content of the claim file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct State {
-    /// Who makes it: a random number.
+    /// The random ID of the writer.
     pub(crate) writer: String,
-    /// The last sign of life, by the clock of who makes it; 0: it was given up.
+    /// The time of the last heartbeat, by the writer's clock; 0 if the backup was abandoned.
     pub(crate) alive_ms: u64,
-    /// What it will say of itself, with the parts that are written; `None`: nothing was begun.
+    /// The manifest so far, with the parts that are written; `None` if no backup was started.
     pub(crate) begun: Option<Begun>,
     /// Replaces `begun` for an encrypted backup. Earlier releases ignore it: they would complete the backup without a MAC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -58,15 +58,16 @@ pub(crate) struct Interrupted {
     pub(crate) has_same_key: bool,
 }
 
-/// A backup without an end.
+/// An unfinished backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Begun {
     pub(crate) manifest: Manifest,
-    /// Full: the last key, in base64. Changes: the last revision of which there is anything.
+    /// The resume position: the last key in base64 for a full backup, or the last revision with any entry for an
+    /// incremental one.
     pub(crate) last: String,
 }
 
-/// The right to make a backup in a place.
+/// The exclusive claim to write a backup to a destination.
 pub(crate) struct Claim<'a> {
     place: &'a Place,
     key: Option<&'a Key>,
@@ -129,12 +130,12 @@ impl<'a> Claim<'a> {
         })
     }
 
-    /// Says how far it is, now and then.
+    /// Records the progress and a heartbeat, at most once per heartbeat interval.
     pub(crate) async fn show(&mut self, begun: &Begun, now_ms: u64) -> Result<(), Error> {
         if now_ms < self.state.alive_ms + SIGN_MS {
             return Ok(());
         }
-        // Somebody has taken it for dead, as a machine that slept for a while is.
+        // Another writer may have taken over the claim, for example while this machine was suspended.
         let there = read(self.place).await?;
         if there.is_none_or(|there| there.writer != self.state.writer) {
             return Err(Error::UnderWay { ago_s: 0 });
@@ -144,7 +145,7 @@ impl<'a> Claim<'a> {
         self.write().await
     }
 
-    /// Lets the next one take it up at once.
+    /// Abandons the claim, so that the next writer can resume the backup immediately.
     pub(crate) async fn give_up(mut self, begun: Option<Begun>) -> Result<(), Error> {
         self.state.set(begun.as_ref(), self.key)?;
         self.state.alive_ms = 0;
@@ -155,7 +156,7 @@ impl<'a> Claim<'a> {
         self.place.put(FILE, to_file(&self.state)?).await
     }
 
-    /// Nothing is under way any more.
+    /// Releases the claim after a completed backup.
     pub(crate) async fn end(self) -> Result<(), Error> {
         self.place.delete(FILE).await
     }

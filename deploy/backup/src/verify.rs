@@ -1,4 +1,4 @@
-//! Reading backups back.
+//! Reading and verifying backups.
 
 use std::sync::Arc;
 
@@ -8,10 +8,10 @@ use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use crate::manifest::Part;
 use crate::{Error, Key, Keyring, Manifest, Place, part};
 
-/// Parts that are read and unpacked at a time, while an earlier one is processed.
+/// The number of parts that are read and unpacked concurrently while an earlier part is processed.
 const READS: usize = 3;
 
-/// The entries of one part, if it is what it should be.
+/// Reads and verifies one part, and returns its entries.
 async fn read(
     place: &Place,
     of: Arc<Manifest>,
@@ -29,7 +29,8 @@ async fn read(
     unpacked.map_err(Error::internal)?
 }
 
-/// The verified entries of some backups, part by part. All keys and manifests are checked before the first part is read.
+/// Returns the verified entries of the backups, part by part. All keys and manifests are checked before the first part
+/// is read.
 pub(crate) fn entries<'a>(
     place: &'a Place,
     backups: &'a [Manifest],
@@ -65,11 +66,11 @@ pub(crate) fn entries<'a>(
     }))
 }
 
-/// Reads all of some backups, and throws it away.
+/// Reads and verifies the backups in full, and discards their entries.
 ///
 /// # Errors
 ///
-/// What is wrong with the first one that can't be restored.
+/// The error of the first backup that cannot be restored.
 pub async fn verify(place: &Place, backups: &[Manifest], keys: &Keyring) -> Result<(), Error> {
     let entries = entries(place, backups, keys)?;
     entries.try_for_each(|_| async { Ok(()) }).await

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::{Error, kubernetes};
 
-/// Load a running cluster and report throughput and latency.
+/// Benchmark a running cluster and report throughput and latency.
 #[derive(Debug, Clone, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -19,7 +19,7 @@ Examples:
   caucus bench put --target etcd-grpc --endpoints 10.0.0.1:2379 -o json
   caucus bench kubernetes --nodes 1000 --endpoints 127.0.0.1:7400 --duration 1m")]
 pub struct Args {
-    /// What the clients do.
+    /// The workload to run.
     #[arg(value_enum)]
     pub(super) workload: Workload,
 
@@ -27,84 +27,83 @@ pub struct Args {
     #[arg(long, value_enum, default_value = "caucus")]
     pub(super) target: Target,
 
-    /// Servers, separated by commas; connections are spread over them in turn.
+    /// Comma-separated server addresses. Connections are distributed round-robin.
     #[arg(long, value_delimiter = ',', required = true)]
     pub(super) endpoints: Vec<String>,
 
-    /// For https.
+    /// The TLS options for https endpoints.
     #[command(flatten)]
     pub(super) tls: TlsArgs,
 
-    /// Who asks.
+    /// The credentials.
     #[command(flatten)]
     pub(super) sign_in: SignIn,
 
-    /// Made of `tls` when the first connection is opened.
+    /// The TLS connector, built from `tls` when the first connection is opened.
     #[arg(skip)]
     pub(super) connector: OnceLock<Arc<Connector>>,
 
-    /// Logical clients; each has one request in flight.
+    /// The number of logical clients; each has one request in flight.
     #[arg(long, default_value_t = 256)]
     pub(super) clients: usize,
 
-    /// Connections that the clients share.
+    /// The number of connections that the clients share.
     ///
-    /// Default: one a client for HTTP/1.1 and ZooKeeper, which carry one request at a time here;
-    /// four an endpoint for gRPC, which carries many.
+    /// Default: one per client for HTTP/1.1 and ZooKeeper, where the benchmark sends one request at a time; four per
+    /// endpoint for gRPC, which multiplexes requests.
     #[arg(long)]
     pub(super) connections: Option<usize>,
 
-    /// Threads of the load generator [default: half of the cores, at least one].
+    /// The number of load generator threads [default: half of the cores, at least one].
     #[arg(long)]
     pub(super) threads: Option<usize>,
 
-    /// Number of different keys.
+    /// The number of distinct keys.
     #[arg(long, default_value_t = 10_000)]
     pub(super) keys: usize,
 
-    /// Directories that the keys are spread over: keys are `PREFIX/DIRECTORY/KEY`.
+    /// The number of directories that the keys are spread over; keys are `PREFIX/DIRECTORY/KEY`.
     #[arg(long, default_value_t = 4096)]
     pub(super) directories: usize,
 
-    /// First segment of all keys.
+    /// The first segment of all keys.
     ///
-    /// With more than one segment all keys share one routing key of the default rule, and so one
-    /// data group.
+    /// With more than one segment, all keys share one routing key under the default rule, and therefore one data group.
     #[arg(long, default_value = "/bench")]
     pub(super) key_prefix: String,
 
-    /// Bytes of a value.
+    /// The value size in bytes.
     #[arg(long, default_value_t = 256)]
     pub(super) value_size: usize,
 
-    /// Length of the measured window (`8s`, `500ms`, `2m`).
+    /// The length of the measured window (`8s`, `500ms`, `2m`).
     #[arg(long, default_value = "10s", value_parser = parse_duration)]
     pub(super) duration: Duration,
 
-    /// Load before the measured window.
+    /// The length of the warm-up before the measured window.
     #[arg(long, default_value = "2s", value_parser = parse_duration)]
     pub(super) warmup: Duration,
 
-    /// Requests a second of all clients together, if they keep up.
+    /// The target rate of all clients together, in requests per second.
     ///
-    /// Without it each client sends its next request as soon as it has the answer. With it the latency also counts how long
-    /// a request was held up by the one before.
+    /// Without this option, each client sends its next request as soon as it receives a response. With it, the latency
+    /// includes the time that a request was delayed by the previous one.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) rate: Option<u32>,
 
-    /// Share of gets in the mixed workload, in percent.
+    /// The percentage of gets in the mixed workload.
     #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u8).range(0..=100))]
     pub(super) mix: u8,
 
-    /// Puts in a request of the batch and pods workloads, or messages in one of the publish workload.
+    /// The number of puts per request in the batch and pods workloads, or of messages in the publish workload.
     #[arg(long, default_value_t = 100)]
     pub(super) batch_size: usize,
 
-    /// Topics of the publish workload.
+    /// The number of topics in the publish workload.
     #[arg(long, default_value_t = 16)]
     pub(super) topics: usize,
 
-    /// Writers of the watchers and leases workloads.
+    /// The number of writers in the watchers and leases workloads.
     #[arg(long, default_value_t = 16)]
     pub(super) writers: usize,
 
@@ -112,49 +111,50 @@ pub struct Args {
     #[command(flatten)]
     pub(super) kubernetes: kubernetes::Options,
 
-    /// Take it that the keys exist; otherwise each is written once before the load.
+    /// Assume that the keys exist. By default, each key is written once before the run.
     #[arg(long)]
     pub(super) skip_preload: bool,
 
-    /// Server processes on this machine whose CPU time and memory are reported.
+    /// The IDs of local server processes whose CPU time and memory are reported.
     #[arg(long, value_delimiter = ',')]
     pub(super) pids: Vec<u32>,
 
-    /// Form of the report.
+    /// The output format.
     #[arg(short, long, value_enum, default_value = "table")]
     pub(super) output: Output,
 }
 
-/// What the clients do.
+/// The workload that the clients run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Workload {
-    /// Overwrite one key a request.
+    /// Overwrite one key per request.
     Put,
-    /// Read one key a request, linearizable where the system has that as its default.
+    /// Read one key per request; linearizable if that is the system's default.
     Get,
-    /// Gets and puts, divided by `--mix`.
+    /// Gets and puts, in the ratio set by `--mix`.
     Mixed,
-    /// Overwrite `--batch-size` keys a request (Caucus over HTTP only).
+    /// Overwrite `--batch-size` keys per request (Caucus over HTTP only).
     Batch,
-    /// If a key exists, overwrite it, else read it: one transaction (gRPC only).
+    /// A transaction that overwrites a key if it exists and reads it otherwise (gRPC only).
     Txn,
-    /// The same of two keys in different directories, for Caucus usually in two groups (gRPC only).
+    /// Like txn, with two keys in different directories, which Caucus usually stores in two groups (gRPC only).
     Txn2,
-    /// List all keys with their values; each whole listing is one operation (gRPC only).
+    /// List all keys with their values; each complete listing is one operation (gRPC only).
     List,
-    /// Take a lock that nobody else wants and give it back: both are one operation. Over gRPC with etcd's service of
-    /// locks, under a lease of the client's; with ZooKeeper by its recipe.
+    /// Acquire and release an uncontended lock, as one operation. gRPC uses etcd's lock service with a lease per
+    /// client; ZooKeeper uses its lock recipe.
     Lock,
-    /// Publish `--batch-size` messages a request (Caucus over HTTP only); a message is one operation.
+    /// Publish `--batch-size` messages per request (Caucus over HTTP only); each message is one operation.
     Publish,
-    /// Each client watches one of the keys, while `--writers` overwrite them; an event at one watcher is one operation,
-    /// and its latency is from the put's begin (gRPC only).
+    /// Each client watches one key while `--writers` overwrite the keys. Each delivered event is one operation, and its
+    /// latency is measured from the start of the put (gRPC only).
     Watchers,
-    /// All clients want the same lock; a turn is one operation, and its latency is the wait (gRPC only).
+    /// All clients contend for one lock. Each acquisition is one operation, and its latency is the wait time (gRPC
+    /// only).
     Waiters,
-    /// Each client has a lease that it keeps alive, while `--writers` write; a write is one operation. Then 10,000
-    /// leases with a key each end at once, while they write (gRPC only).
+    /// Each client keeps a lease alive while `--writers` write; each write is one operation. Then 10,000 leases with
+    /// one key each expire at once while the writes continue (gRPC only).
     Leases,
     /// The open-loop load of a Kubernetes cluster of `--nodes`, over etcd's gRPC API. The exit code is 1 unless all
     /// latency objectives hold. The cluster's size determines the clients, keys, values and rates.
@@ -172,14 +172,14 @@ pub(super) enum Target {
     Caucus,
     /// etcd's JSON gateway over HTTP/1.1.
     EtcdJson,
-    /// What speaks etcd's gRPC API: etcd, and Caucus on its client port.
+    /// etcd's gRPC API, which etcd and Caucus' client port serve.
     EtcdGrpc,
-    /// ZooKeeper over its own protocol.
+    /// ZooKeeper over its native protocol.
     Zookeeper,
 }
 
 impl Workload {
-    /// Whether it is more than a request each.
+    /// Whether the workload is a scenario instead of a loop of single requests.
     pub(super) fn is_scenario(self) -> bool {
         matches!(
             self,
@@ -187,7 +187,7 @@ impl Workload {
         )
     }
 
-    /// Whether only the gRPC client has it.
+    /// Whether only the gRPC client supports the workload.
     fn is_grpc_only(self) -> bool {
         match self {
             Workload::Txn
@@ -208,25 +208,25 @@ impl Workload {
     }
 }
 
-/// Form of the report.
+/// The output format of the report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Output {
-    /// For people.
+    /// A human-readable table.
     Table,
-    /// For programs.
+    /// Machine-readable JSON.
     Json,
-    /// The same, in YAML.
+    /// The same data as YAML.
     Yaml,
 }
 
 impl Args {
-    /// The value of the header that says who asks.
+    /// Returns the value of the `Authorization` header.
     pub(super) fn authorization(&self) -> Option<HeaderValue> {
         let (user, password) = self.sign_in.credentials().ok()??;
         Some(caucus_sdk::authorization(user, password))
     }
 
-    /// Fills in what depends on other options, and refuses what can't be run.
+    /// Fills in the defaults that depend on other options, and rejects invalid combinations.
     pub(super) fn validate(mut self) -> Result<Self, Error> {
         let refuse = |message: &str| Err(Error::Options(message.to_owned()));
         if let Err(fatal) = self.sign_in.credentials() {
@@ -234,7 +234,7 @@ impl Args {
         }
         self.endpoints = listed(&self.endpoints);
         if self.endpoints.is_empty() {
-            return refuse("--endpoints names no server");
+            return refuse("--endpoints must list at least one server");
         }
         if self.endpoints.iter().any(|endpoint| endpoint.contains('@')) {
             return refuse(
@@ -253,7 +253,7 @@ impl Args {
         ];
         if counts.contains(&0) {
             return refuse(
-                "--clients, --keys, --value-size, --batch-size, --topics and --writers start at 1",
+                "--clients, --keys, --value-size, --batch-size, --topics and --writers must be at least 1",
             );
         }
         let only_here = matches!(self.workload, Workload::Batch | Workload::Publish);
@@ -261,10 +261,10 @@ impl Args {
             return refuse("the batch and publish workloads need --target caucus");
         }
         if self.workload == Workload::Lock && self.target == Target::EtcdJson {
-            return refuse("the lock workload has no --target etcd-json");
+            return refuse("the lock workload does not support --target etcd-json");
         }
         if self.workload.is_scenario() && self.rate.is_some() {
-            return refuse("the watchers, waiters and leases workloads have no --rate");
+            return refuse("the watchers, waiters and leases workloads do not support --rate");
         }
         if matches!(self.workload, Workload::Lock | Workload::Publish) {
             self.skip_preload = true;
@@ -275,11 +275,11 @@ impl Args {
             );
         }
         if !self.key_prefix.starts_with('/') || self.key_prefix.ends_with('/') {
-            return refuse("--key-prefix begins with a slash and doesn't end with one");
+            return refuse("--key-prefix must begin with a slash and must not end with one");
         }
         self.directories = self.directories.clamp(1, self.keys);
         if self.workload == Workload::Txn2 && self.directories < 2 {
-            return refuse("the txn2 workload needs two --directories");
+            return refuse("the txn2 workload needs at least two --directories");
         }
         let connections = self.connections.unwrap_or(match self.target {
             Target::EtcdGrpc => 4 * self.endpoints.len(),
@@ -311,7 +311,7 @@ impl Args {
             return refuse("the kubernetes workload requires --nodes");
         }
         if self.rate.is_some() || self.skip_preload {
-            return refuse("the kubernetes workload has no --rate and no --skip-preload");
+            return refuse("the kubernetes workload does not support --rate or --skip-preload");
         }
         if self.duration.is_zero() || options.compact_interval.is_zero() {
             return refuse("--duration and --compact-interval must be greater than 0");
@@ -328,7 +328,9 @@ impl Args {
         let refuse = |message: &str| Err(Error::Options(message.to_owned()));
         let options = &self.kubernetes;
         if (self.workload == Workload::Pods) != options.operation.is_some() {
-            return refuse("the pods workload requires --operation, and no other workload has it");
+            return refuse(
+                "the pods workload requires --operation, and no other workload accepts it",
+            );
         }
         if options.watches > 0 && options.operation != Some(kubernetes::Operation::Update) {
             return refuse("--watches applies only to --operation update");
@@ -340,7 +342,7 @@ impl Args {
             return refuse("--first-key applies only to fill and churn, and must be below --keys");
         }
         if is_finite && self.rate.is_some() {
-            return refuse("the operations fill and churn have no --rate");
+            return refuse("the operations fill and churn do not support --rate");
         }
         if self.workload == Workload::Pods {
             if matches!(self.target, Target::EtcdJson | Target::Zookeeper) {
@@ -351,18 +353,18 @@ impl Args {
         Ok(())
     }
 
-    /// Connections, after [`Args::validate`].
+    /// Returns the number of connections. Valid after [`Args::validate`].
     pub(super) fn connections(&self) -> usize {
         self.connections.unwrap_or(self.clients)
     }
 
-    /// Load threads, after [`Args::validate`].
+    /// Returns the number of load threads. Valid after [`Args::validate`].
     pub(super) fn threads(&self) -> usize {
         self.threads.unwrap_or(1)
     }
 }
 
-/// Reads `8`, `8s`, `500ms` or `2m`.
+/// Parses a duration such as `8`, `8s`, `500ms` or `2m`.
 pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
     let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
     let count: u64 = digits
@@ -404,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_read_with_their_units() {
+    fn durations_are_parsed_with_their_units() {
         assert_eq!(parse_duration("8"), Ok(Duration::from_secs(8)));
         assert_eq!(parse_duration("8s"), Ok(Duration::from_secs(8)));
         assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));

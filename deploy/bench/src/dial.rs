@@ -1,4 +1,4 @@
-//! The way to a server: plain, or through TLS.
+//! Connecting to a server, in plaintext or over TLS.
 
 use std::io;
 use std::sync::Arc;
@@ -9,17 +9,17 @@ use http::HeaderValue;
 use super::args::Args;
 use super::error::Failure;
 
-/// A server's address, and what TLS needs if it wants that.
+/// A server's address, and the TLS connector if the server uses TLS.
 #[derive(Debug, Clone)]
 pub(super) struct Dial {
     /// `host:port`.
     pub(super) authority: String,
-    /// The value of the header that says who asks.
+    /// The value of the `Authorization` header.
     pub(super) authorization: Option<HeaderValue>,
     tls: Option<Arc<Connector>>,
 }
 
-/// Reads the files once in a run: all its connections speak the same protocol.
+/// Returns the TLS connector. It is built once per run, because all connections use the same protocol.
 fn connector(args: &Args, protocol: &str) -> Result<Arc<Connector>, Failure> {
     if let Some(opened) = args.connector.get() {
         return Ok(opened.clone());
@@ -30,7 +30,7 @@ fn connector(args: &Args, protocol: &str) -> Result<Arc<Connector>, Failure> {
 }
 
 impl Dial {
-    /// `protocol`: the one that TLS is to agree on.
+    /// Parses an endpoint. `protocol` is the ALPN protocol to negotiate.
     pub(super) fn new(args: &Args, endpoint: &str, protocol: &str) -> Result<Dial, Failure> {
         let endpoint = endpoint.trim_end_matches('/');
         let secure = endpoint.strip_prefix("https://");
@@ -46,7 +46,7 @@ impl Dial {
         })
     }
 
-    /// Connects.
+    /// Opens a connection.
     pub(super) async fn connect(&self) -> io::Result<Stream> {
         let dialed = Connector::dial(self.tls.as_deref(), &self.authority).await;
         dialed.map_err(|error| match explain(&error) {

@@ -1,4 +1,4 @@
-//! Threads, phases and the loop of a client.
+//! The closed-loop driver: threads, phases and the client loop.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -19,15 +19,14 @@ use super::target::Connection;
 use super::workload::Requests;
 use super::zookeeper::Session;
 
-/// Between a broken connection and the next attempt: a server that is down must not make the load
-/// generator spin.
+/// The backoff after a broken connection, so that the load generator does not spin while a server is down.
 const PAUSE_AFTER_BREAK: Duration = Duration::from_millis(50);
 
-/// The time for which a request may stay unanswered before the load, and when the load has ended.
-/// Under load nobody looks at the clock: a timer a request would cost more than it tells.
+/// The request timeout before and after the load phase. Requests under load have no timeout, because a timer per
+/// request would cost more than it is worth.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The times between which the load is measured; the same for all threads.
+/// The measured window, which all threads share.
 #[derive(Debug, Clone, Copy)]
 struct Schedule {
     from: Instant,
@@ -37,15 +36,15 @@ struct Schedule {
 /// The results of a run.
 #[derive(Debug)]
 pub(super) struct Outcome {
-    /// All clients together.
+    /// The combined results of all clients.
     pub(super) tally: Tally,
-    /// Resources that were used inside the measured window.
+    /// The resources used inside the measured window.
     pub(super) used: Reading,
-    /// Other figures, by their names.
+    /// Additional named metrics.
     pub(super) figures: Vec<(&'static str, f64)>,
 }
 
-/// Connects, preloads, loads and measures.
+/// Connects, preloads the keys, applies the load and measures it.
 pub(super) async fn drive(args: Arc<Args>) -> Result<Outcome, Error> {
     let keyspace = Arc::new(Keyspace::new(&args));
     let (prepared, mut preparations) = mpsc::unbounded_channel();
@@ -63,7 +62,7 @@ pub(super) async fn drive(args: Arc<Args>) -> Result<Outcome, Error> {
     }
     for _ in 0..args.threads() {
         let answer = preparations.recv().await;
-        answer.unwrap_or_else(|| Err(Error::Thread("it ended early".to_owned())))?;
+        answer.unwrap_or_else(|| Err(Error::Thread("the thread exited early".to_owned())))?;
     }
 
     let from = Instant::now() + args.warmup;
@@ -85,8 +84,8 @@ pub(super) async fn drive(args: Arc<Args>) -> Result<Outcome, Error> {
     })
 }
 
-/// One thread with its share of the clients. Each has its own single-threaded runtime: no request
-/// moves between cores, and no lock is taken for it.
+/// One thread with its share of the clients. Each thread has its own single-threaded runtime, so no request moves
+/// between cores or takes a cross-thread lock.
 struct LoadThread {
     args: Arc<Args>,
     keyspace: Arc<Keyspace>,
@@ -116,7 +115,7 @@ impl LoadThread {
         let clients = match self.prepare::<C>().await {
             Ok(clients) => clients,
             Err(error) => {
-                // The receiver is gone only if another thread has failed before.
+                // The receiver is dropped only if another thread has already failed.
                 let _ = self.prepared.send(Err(error));
                 return Ok(Tally::new());
             }
@@ -132,7 +131,7 @@ impl LoadThread {
         }
     }
 
-    /// Opens this thread's connections, hands them to its clients, and writes its share of the keys.
+    /// Opens this thread's connections, assigns them to its clients, and preloads its share of the keys.
     async fn prepare<C: Connection>(&self) -> Result<Vec<Rc<Mutex<C>>>, Error> {
         let args = &self.args;
         let mut connections = Vec::new();
@@ -210,14 +209,14 @@ impl LoadThread {
             for _ in 0..loops.len() {
                 tally
                     .borrow_mut()
-                    .record_failure("no answer when the load had ended", true);
+                    .record_failure("no response after the end of the load", true);
             }
         }
         tally.replace(Tally::new())
     }
 }
 
-/// The times of a client's requests, if it doesn't send as many as it can.
+/// The send times of a rate-limited client.
 struct Pace {
     next: Instant,
     every: Duration,
@@ -232,8 +231,8 @@ impl Pace {
         })
     }
 
-    /// Waits for the time of the next request, or the end; from when on the request counts. One that is late because of the
-    /// one before has been waiting since it was due.
+    /// Waits until the next request is due or the load ends, and returns the time from which its latency is measured. A
+    /// request that the previous one delayed is measured from its due time.
     async fn wait(&mut self, end: Instant) -> Instant {
         let due = self.next;
         self.next += self.every;
@@ -245,7 +244,7 @@ impl Pace {
     }
 }
 
-/// One client: a request, its answer, the next request.
+/// Runs one client's closed loop until the schedule ends.
 async fn request_on<C: Connection>(
     client: &Mutex<C>,
     mut requests: Requests<'_>,
@@ -297,8 +296,8 @@ fn prepare_error(endpoint: &str, failure: &Failure) -> Error {
     }
 }
 
-/// Bounds a request before the load.
+/// Applies the timeout to a request of the preparation phase.
 async fn in_time<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let answer = tokio::time::timeout(ANSWER_TIMEOUT, work).await;
-    answer.unwrap_or_else(|_| Err(Failure::Broken("no answer in 10 s".to_owned())))
+    answer.unwrap_or_else(|_| Err(Failure::Broken("no response within 10 s".to_owned())))
 }

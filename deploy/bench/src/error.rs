@@ -1,8 +1,8 @@
-//! Failures of a benchmark as a whole, and of one request of it.
+//! Errors of a whole benchmark and of a single request.
 
 use caucus_cli::fatal::Fatal;
 
-/// A reason for a benchmark to have no result.
+/// An error that fails the benchmark.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     /// The options contradict each other.
@@ -11,34 +11,34 @@ pub(crate) enum Error {
     /// A client could not reach its server before the load began.
     #[error("cannot prepare the load on {endpoint}: {cause}")]
     Prepare {
-        /// The server that was asked.
+        /// The server's address.
         endpoint: String,
-        /// Its answer, or the reason for having none.
+        /// The error response or the connection error.
         cause: String,
     },
-    /// Not one request of the measured window was answered well.
+    /// No request succeeded in the measured window.
     #[error("no request succeeded; first error: {0}")]
     NoAnswer(String),
     /// Requests of the pods workload failed.
     #[error("{count} failures; the first: {first}")]
     Failures {
-        /// Their number.
+        /// The number of failures.
         count: u64,
-        /// The message of the first one.
+        /// The message of the first failure.
         first: String,
     },
-    /// The Kubernetes workload would damage existing data.
+    /// The Kubernetes workload would destroy existing data.
     #[error("the store holds keys {0}; use an empty store, or --force")]
     NotEmpty(String),
     /// The Kubernetes workload missed these objectives, or has no samples for them.
     #[error("objectives not met: {}", .0.join(", "))]
     Unmet(Vec<&'static str>),
-    /// A process of `--pids` can't be read.
+    /// The usage of a process in `--pids` cannot be read.
     #[error("cannot read the usage of process {pid}: {cause}")]
     Process {
-        /// The process that was named.
+        /// The process ID.
         pid: u32,
-        /// The error of the system.
+        /// The underlying I/O error.
         cause: std::io::Error,
     },
     /// The load generator itself failed.
@@ -55,14 +55,14 @@ impl From<Error> for Fatal {
 /// The failure of one request.
 #[derive(Debug)]
 pub(super) enum Failure {
-    /// The server answered, but not with success; the connection is still good.
+    /// The server returned an error. The connection is still usable.
     Refused(String),
-    /// The connection is gone or talks nonsense; the next request opens a new one.
+    /// The connection is closed or violated the protocol. The next request reconnects.
     Broken(String),
 }
 
 impl Failure {
-    /// Its text.
+    /// Returns the error message.
     pub(super) fn message(&self) -> &str {
         match self {
             Failure::Refused(message) | Failure::Broken(message) => message,

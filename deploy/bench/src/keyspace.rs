@@ -1,29 +1,29 @@
-//! The keys and values of a run: the same for every system, from the options alone.
+//! The keys and values of a run. They depend only on the options, so they are identical for every system.
 
 use super::Args;
 
-/// Longer than any value is wide, so that neighbouring values differ.
+/// The number of start offsets in the value pool, large enough that successive values differ.
 const POOL_BYTES: usize = 64 * 1024;
 
 /// One key and the value to be written to it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pair<'a> {
-    /// Full key, beginning with a slash.
+    /// The full key, beginning with a slash.
     pub(super) key: &'a str,
-    /// Letters and digits: no protocol has to escape them.
+    /// The value, which contains only characters that no protocol has to escape.
     pub(super) value: &'a str,
 }
 
 /// The keys of a listing.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Listing<'a> {
-    /// All keys begin with it; it ends with a slash.
+    /// The common prefix of all keys, with a trailing slash.
     pub(super) prefix: &'a str,
-    /// The number of keys that there must be.
+    /// The expected number of keys.
     pub(super) keys: usize,
 }
 
-/// All keys, and a pool of random letters that values are cut from.
+/// All keys, and a pool of random characters from which values are sliced.
 #[derive(Debug)]
 pub(super) struct Keyspace {
     prefix: String,
@@ -34,8 +34,8 @@ pub(super) struct Keyspace {
 }
 
 impl Keyspace {
-    /// Lays the keys out over the directories in turn: with the default routing rule the directory
-    /// decides the vnode, so that many directories load all data groups.
+    /// Distributes the keys round-robin over the directories. Under the default routing rule the directory determines
+    /// the vnode, so many directories spread the load over all data groups.
     pub(super) fn new(args: &Args) -> Self {
         let keys = (0..args.keys)
             .map(|index| format!("{}/{}/{index}", args.key_prefix, index % args.directories))
@@ -54,12 +54,12 @@ impl Keyspace {
         }
     }
 
-    /// Number of keys.
+    /// Returns the number of keys.
     pub(super) fn len(&self) -> usize {
         self.keys.len()
     }
 
-    /// The key of an index below [`Keyspace::len`], with a value drawn from the pool.
+    /// Returns the key at an index below [`Keyspace::len`], with a random value from the pool.
     pub(super) fn pair(&self, index: usize, random: &mut Random) -> Pair<'_> {
         let start = random.below(POOL_BYTES);
         Pair {
@@ -68,13 +68,13 @@ impl Keyspace {
         }
     }
 
-    /// Any key, each equally often.
+    /// Returns a uniformly random key with a value.
     pub(super) fn any_pair(&self, random: &mut Random) -> Pair<'_> {
         let index = random.below(self.keys.len());
         self.pair(index, random)
     }
 
-    /// Any two keys of different directories, of which there are at least two.
+    /// Returns two random keys from different directories. There must be at least two directories.
     pub(super) fn any_two(&self, random: &mut Random) -> [Pair<'_>; 2] {
         let first = random.below(self.keys.len());
         let second = loop {
@@ -86,7 +86,7 @@ impl Keyspace {
         [self.pair(first, random), self.pair(second, random)]
     }
 
-    /// All keys of the run, and no others of the store.
+    /// Returns a listing that covers exactly the keys of the run.
     pub(super) fn listing(&self) -> Listing<'_> {
         Listing {
             prefix: &self.prefix,
@@ -95,20 +95,20 @@ impl Keyspace {
     }
 }
 
-/// SplitMix64: small, fast, and the same sequence for the same seed.
+/// SplitMix64, a small, fast and deterministic random number generator.
 #[derive(Debug)]
 pub(super) struct Random {
     state: u64,
 }
 
 impl Random {
-    /// A sequence of its own for every seed. Mixed, because steps of the generator from one seed must
-    /// not lead to what another one begins with: clients would follow each other through the same keys.
+    /// Creates a generator with a distinct sequence for each seed. The seed is mixed, so that one sequence does not run
+    /// into the start of another; clients would otherwise follow each other through the same keys.
     pub(super) fn new(seed: u64) -> Self {
         Random { state: mix(seed) }
     }
 
-    /// A number below `bound`.
+    /// Returns a random number below `bound`.
     pub(super) fn below(&mut self, bound: usize) -> usize {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         // The upper half of the 128-bit product scales without division.
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_stay_below_the_bound_and_reach_all_of_it() {
+    fn random_numbers_cover_the_range_below_the_bound() {
         let mut random = Random::new(7);
         let mut seen = [false; 10];
         for _ in 0..1000 {
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn no_seed_follows_another() {
+    fn sequences_of_different_seeds_do_not_overlap() {
         let numbers = |seed| {
             let mut random = Random::new(seed);
             (0..100).map(move |_| random.below(usize::MAX))
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn two_keys_are_of_different_directories() {
+    fn two_random_keys_are_in_different_directories() {
         let keyspace = Keyspace {
             prefix: "/p/".to_owned(),
             keys: (0..7).map(|key| format!("/p/{}/{key}", key % 2)).collect(),

@@ -1,23 +1,22 @@
 //! `caucus bench`: a load generator.
 //!
-//! The kubernetes and pods workloads have drivers of their own. All other workloads are closed loops:
-//! every logical client has exactly one request in flight and sends the next one when the answer is
-//! there. The same keys and values go to Caucus (HTTP and etcd's gRPC), to etcd (gRPC and JSON
-//! gateway) and to ZooKeeper, so that the numbers compare.
+//! The kubernetes and pods workloads have their own drivers. All other workloads are closed loops: each logical client
+//! has exactly one request in flight and sends the next one when the response arrives. The same keys and values go to
+//! Caucus (HTTP and etcd's gRPC), to etcd (gRPC and JSON gateway) and to ZooKeeper, so that the results are comparable.
 //!
 //! ```text
 //!   run ── prepare ──▶ thread 1: connect, preload ─┐
 //!    │                 thread n: connect, preload ─┤
 //!    │◀───────────────── prepared ─────────────────┘
-//!    ├── schedule ──▶  every client: request, answer, record, again
-//!    ├── reads /proc of the servers where the measured window begins and ends
+//!    ├── schedule ──▶  every client: request, response, record, repeat
+//!    ├── reads /proc of the servers at the start and end of the measured window
 //!    └── report        one histogram, merged from the threads
 //! ```
 //!
-//! Invariant: an answer counts if it arrives inside the measured window, whatever it says; errors
-//! are never part of the latencies or of the throughput.
+//! Invariant: a response counts if it arrives inside the measured window, whether it is a success or an error. Errors
+//! are never part of the latencies or the throughput.
 //!
-//! Absent on purpose: pipelining and retries. A failed request is a counted error.
+//! There is deliberately no pipelining and no retry. A failed request counts as an error.
 #![allow(
     clippy::disallowed_methods,
     reason = "a load generator measures with the real clock and runs its own tasks"

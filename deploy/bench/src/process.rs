@@ -5,35 +5,35 @@ use std::io;
 
 use super::Error;
 
-/// `/proc` counts CPU time in these; it is 100 on every Linux that Rust's standard library runs on.
+/// The unit of CPU time in `/proc`. It is 100 on every Linux that Rust's standard library supports.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// Usage of one process up to now.
+/// The resource usage of one process.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Usage {
-    /// The process.
+    /// The process ID.
     pub(super) pid: u32,
-    /// User and system time since it started.
+    /// The user and system CPU time since the process started.
     pub(super) cpu_seconds: f64,
-    /// Resident memory now.
+    /// The current resident memory.
     pub(super) rss_bytes: u64,
-    /// Highest resident memory since it started.
+    /// The peak resident memory since the process started.
     pub(super) rss_bytes_max: u64,
 }
 
-/// All that is read at one moment, or the difference of two such moments.
+/// A sample of resource usage, or the difference between two samples.
 #[derive(Debug, Default)]
 pub(super) struct Reading {
-    /// The server processes, in the order in which they were named.
+    /// The server processes, in the order of `--pids`.
     pub(super) servers: Vec<Usage>,
     /// CPU seconds of this process, the load generator.
     pub(super) own_cpu_seconds: f64,
-    /// CPU seconds of everything on this machine.
+    /// CPU seconds of all processes on this machine.
     pub(super) machine_cpu_seconds: f64,
 }
 
 impl Reading {
-    /// Reads everything now.
+    /// Takes a sample.
     pub(super) fn take(pids: &[u32]) -> Result<Self, Error> {
         let read = |&pid| read_one(pid).map_err(|cause| Error::Process { pid, cause });
         let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
@@ -44,7 +44,7 @@ impl Reading {
         })
     }
 
-    /// The use between an earlier reading and this one; peaks stay what they are.
+    /// Returns the CPU usage since an earlier sample. The memory figures are those of this sample.
     pub(super) fn since(&self, before: &Reading) -> Self {
         let servers = self.servers.iter().zip(&before.servers);
         let used = |(after, before): (&Usage, &Usage)| Usage {
@@ -58,10 +58,10 @@ impl Reading {
         }
     }
 
-    /// CPU seconds of whatever else ran: builds, other services.
+    /// Returns the CPU seconds of all other processes, such as builds and other services.
     pub(super) fn other_cpu_seconds(&self) -> f64 {
         let servers: f64 = self.servers.iter().map(|usage| usage.cpu_seconds).sum();
-        // Ticks are counted in different places; the rounding must not look like a negative load.
+        // The counters are rounded independently, which must not produce a negative value.
         (self.machine_cpu_seconds - servers - self.own_cpu_seconds).max(0.0)
     }
 }
@@ -70,7 +70,7 @@ fn read_one(pid: u32) -> io::Result<Usage> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
     let cpu_seconds = parse_cpu_seconds(&stat).ok_or(io::ErrorKind::InvalidData)?;
-    // A kernel thread or zombie has no memory, and no such line.
+    // A kernel thread or zombie has no memory and lacks these lines.
     Ok(Usage {
         pid,
         cpu_seconds,
@@ -79,7 +79,7 @@ fn read_one(pid: u32) -> io::Result<Usage> {
     })
 }
 
-/// Fields 14 and 15 of `stat`, counted behind the name: it may hold blanks and parentheses.
+/// Sums fields 14 and 15 of `stat`. Counting starts after the process name, which may contain spaces and parentheses.
 fn parse_cpu_seconds(stat: &str) -> Option<f64> {
     let (_, fields) = stat.rsplit_once(") ")?;
     let mut fields = fields.split_ascii_whitespace().skip(11);
@@ -88,7 +88,7 @@ fn parse_cpu_seconds(stat: &str) -> Option<f64> {
     Some((user + system) as f64 / TICKS_PER_SECOND)
 }
 
-/// The sum of the first line, without the two kinds of idling; guests are in the user time already.
+/// Sums the first line without idle and iowait time. Guest time is already included in the user time.
 fn parse_machine_cpu_seconds(stat: &str) -> Option<f64> {
     let fields = stat
         .lines()
@@ -113,21 +113,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cpu_time_is_found_behind_any_name() {
+    fn cpu_time_is_parsed_for_any_process_name() {
         let stat = "42 (a b) c) S 1 42 42 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 9 0 1 2 3";
         assert_eq!(parse_cpu_seconds(stat), Some(3.0));
         assert_eq!(parse_cpu_seconds("42 (short) S 1"), None);
     }
 
     #[test]
-    fn the_machine_is_busy_when_it_does_not_idle() {
+    fn machine_cpu_time_excludes_idle_time() {
         let stat = "cpu  100 0 50 1000 900 10 20 20 7 0\ncpu0 1 2 3\n";
         assert_eq!(parse_machine_cpu_seconds(stat), Some(2.0));
         assert_eq!(parse_machine_cpu_seconds("cpu  1 2\n"), None);
     }
 
     #[test]
-    fn memory_is_told_by_its_name() {
+    fn memory_fields_are_parsed_by_name() {
         let status = "Name:\tx\nVmHWM:\t    2048 kB\nVmRSS:\t    1024 kB\n";
         assert_eq!(parse_kibibytes(status, "VmHWM:"), Some(2 * 1024 * 1024));
         assert_eq!(parse_kibibytes(status, "VmRSS:"), Some(1024 * 1024));

@@ -1,4 +1,4 @@
-//! The result of a run, for people and for programs.
+//! The report of a run, as a table or as JSON.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -9,7 +9,7 @@ use super::args::{Args, Target, Workload};
 use super::driver::Outcome;
 use super::tally::Tally;
 
-/// Everything that a run has measured, with what it was made of.
+/// The measurements and parameters of a run.
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
     target: Target,
@@ -24,25 +24,25 @@ pub(super) struct Report {
     value_bytes: usize,
     batch_size: Option<usize>,
     get_percent: Option<u8>,
-    /// What the clients were to send a second, if not as much as they could.
+    /// The target rate in requests per second, if limited.
     rate: Option<u32>,
     duration_s: f64,
-    /// Requests answered with success.
+    /// The number of successful requests.
     pub(super) requests: u64,
     operations: u64,
     errors: u64,
-    /// The first failure, even if it was before the measured window.
+    /// The first failure, even if it occurred before the measured window.
     pub(super) first_error: Option<String>,
     requests_per_s: f64,
     operations_per_s: f64,
     latency_us: Latency,
     load_cpu_s: f64,
     servers: Option<Servers>,
-    /// Other figures.
+    /// Additional named metrics.
     figures: BTreeMap<&'static str, f64>,
 }
 
-/// Of whole requests, in microseconds.
+/// The latency of whole requests, in microseconds.
 #[derive(Debug, Serialize)]
 pub(super) struct Latency {
     mean: f64,
@@ -54,7 +54,7 @@ pub(super) struct Latency {
 }
 
 impl Latency {
-    /// The quantiles of the successful requests.
+    /// Computes the quantiles of the successful requests.
     pub(super) fn of(tally: &Tally) -> Latency {
         let latency = &tally.latency_us;
         Latency {
@@ -74,7 +74,7 @@ struct Servers {
     cpu_s: f64,
     cpu_us_per_operation: f64,
     rss_bytes_max: u64,
-    /// Of everything that is neither a server nor the load generator: it disturbs the measurement.
+    /// The CPU time of everything but the servers and the load generator, which disturbs the measurement.
     others_cpu_s: f64,
     processes: Vec<Process>,
 }
@@ -87,7 +87,7 @@ struct Process {
 }
 
 impl Report {
-    /// Works out the rates.
+    /// Builds the report and computes the rates.
     pub(super) fn new(args: &Args, outcome: &Outcome) -> Self {
         let tally = &outcome.tally;
         let duration_s = args.duration.as_secs_f64();
@@ -119,16 +119,16 @@ impl Report {
         }
     }
 
-    /// One JSON object on one line.
+    /// Formats the report as one line of JSON.
     pub(super) fn to_json(&self) -> String {
-        serde_json::to_string(self).expect("numbers and strings are JSON")
+        serde_json::to_string(self).expect("numbers and strings serialize to JSON")
     }
 
-    /// Lines of a name and a value.
+    /// Formats the report as a table of names and values.
     pub(super) fn to_table(&self) -> String {
         let mut table = String::new();
         let mut line = |name: &str, value: String| {
-            writeln!(table, "{name:<12} {value}").expect("writing to memory doesn't fail");
+            writeln!(table, "{name:<12} {value}").expect("writing to a string cannot fail");
         };
         line(
             "target",
@@ -239,7 +239,7 @@ fn servers(outcome: &Outcome) -> Option<Servers> {
     })
 }
 
-/// The name that the command line has for it.
+/// Returns the command-line name of an enum value.
 fn name_of(value: &impl clap::ValueEnum) -> String {
     value
         .to_possible_value()
@@ -265,7 +265,7 @@ mod tests {
 
     fn report(options: &str) -> Report {
         let line = CommandLine::parse_from(options.split_ascii_whitespace());
-        let args = line.args.validate().expect("good options");
+        let args = line.args.validate().expect("the options are valid");
         let mut tally = Tally::new();
         for request in 1..=100 {
             tally.record_success(10, Duration::from_micros(request * 10));
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_says_what_was_measured() {
+    fn table_shows_only_what_was_measured() {
         let table = report("bench get --endpoints a --target etcd-grpc").to_table();
         assert!(
             table.contains("256 on 4 connections (multiplexed)"),

@@ -1,4 +1,4 @@
-//! Results of the clients of a thread inside the measured window.
+//! The results that a thread's clients record in the measured window.
 
 use std::time::Duration;
 
@@ -7,23 +7,23 @@ use hdrhistogram::Histogram;
 /// Counts and latencies of many clients.
 #[derive(Debug)]
 pub(super) struct Tally {
-    /// Microseconds from sending a request to having its whole answer.
+    /// The time from sending a request to receiving the complete response, in microseconds.
     pub(super) latency_us: Histogram<u64>,
-    /// Requests answered with success.
+    /// The number of successful requests.
     pub(super) requests: u64,
-    /// Keys of these requests.
+    /// The number of operations in these requests.
     pub(super) operations: u64,
-    /// Requests that failed.
+    /// The number of failed requests.
     pub(super) errors: u64,
-    /// The first failure, warm-up included: usually it explains the others.
+    /// The first failure, including the warm-up. It usually explains the others.
     pub(super) first_error: Option<String>,
 }
 
 impl Tally {
-    /// Nothing seen yet.
+    /// Creates an empty tally.
     pub(super) fn new() -> Self {
         Tally {
-            latency_us: Histogram::new(3).expect("three digits are in the allowed range"),
+            latency_us: Histogram::new(3).expect("a precision of three digits is valid"),
             requests: 0,
             operations: 0,
             errors: 0,
@@ -31,7 +31,7 @@ impl Tally {
         }
     }
 
-    /// Counts an answer of the measured window.
+    /// Records a successful response in the measured window.
     pub(super) fn record_success(&mut self, operations: u64, latency: Duration) {
         self.requests += 1;
         self.operations += operations;
@@ -40,13 +40,13 @@ impl Tally {
             .max(1);
     }
 
-    /// Keeps the failure if it's the first, and counts it if it is of the measured window.
+    /// Keeps the message of the first failure, and counts a failure if it is in the measured window.
     pub(super) fn record_failure(&mut self, message: &str, measured: bool) {
         self.errors += u64::from(measured);
         self.first_error.get_or_insert_with(|| message.to_owned());
     }
 
-    /// Adds what another thread has seen.
+    /// Adds the results of another thread.
     pub(super) fn merge(&mut self, other: Tally) {
         self.latency_us += &other.latency_us;
         self.requests += other.requests;

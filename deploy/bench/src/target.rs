@@ -1,4 +1,4 @@
-//! A protocol, as the driver needs it.
+//! The interface between the driver and a protocol.
 
 use super::args::Args;
 use super::error::Failure;
@@ -7,21 +7,20 @@ use super::workload::Request;
 
 /// One connection to one server, with one request in flight.
 pub(super) trait Connection: Sized + 'static {
-    /// Opens it.
+    /// Opens the connection.
     async fn open(args: &Args, endpoint: &str) -> Result<Self, Failure>;
 
-    /// Another handle of the same connection, if the protocol carries many requests at once.
+    /// Returns another handle to the same connection, if the protocol multiplexes requests.
     fn share(&self) -> Option<Self>;
 
-    /// Sends a request and waits for its answer. After [`Failure::Broken`] the next call connects
-    /// again.
+    /// Sends a request and waits for its response. After [`Failure::Broken`], the next call reconnects.
     async fn execute(&mut self, request: &Request<'_>) -> Result<(), Failure>;
 
-    /// Makes the key exist before the load.
+    /// Creates the key before the load starts.
     async fn preload(&mut self, pair: Pair<'_>) -> Result<(), Failure> {
         self.execute(&Request::Put(pair)).await
     }
 
-    /// Says goodbye, where the protocol has a word for it.
+    /// Closes the connection gracefully, if the protocol supports that.
     async fn close(&mut self) {}
 }

@@ -1,4 +1,4 @@
-//! The requests of a client, one after the other.
+//! The sequence of requests that a client sends.
 
 use super::args::{Args, Workload};
 use super::keyspace::{Keyspace, Listing, Pair, Random};
@@ -10,20 +10,20 @@ pub(super) enum Request<'a> {
     Put(Pair<'a>),
     /// Read one key.
     Get(Pair<'a>),
-    /// Write many keys, each on its own.
+    /// Write many keys independently.
     Batch(Vec<Pair<'a>>),
-    /// Write the keys if all of them exist, read them otherwise: at once.
+    /// Atomically write the keys if all of them exist, and read them otherwise.
     Txn(Vec<Pair<'a>>),
-    /// Read all keys of a prefix.
+    /// Read all keys with a prefix.
     List(Listing<'a>),
-    /// Take the lock with this number, which nobody else wants, and give it back.
+    /// Acquire and release the uncontended lock with this number.
     Lock(usize),
-    /// Publish these values together, to the topic with this number.
+    /// Publish these values in one request to the topic with this number.
     Publish(usize, Vec<Pair<'a>>),
 }
 
 impl Request<'_> {
-    /// The units of throughput: keys, but a transaction is one and so is a listing.
+    /// Returns the number of operations for the throughput: one per key, but only one for a transaction or a listing.
     pub(super) fn operations(&self) -> u64 {
         match self {
             Request::Put(_)
@@ -36,7 +36,7 @@ impl Request<'_> {
     }
 }
 
-/// The endless sequence of one client's requests.
+/// The infinite sequence of one client's requests.
 #[derive(Debug)]
 pub(super) struct Requests<'a> {
     keyspace: &'a Keyspace,
@@ -49,7 +49,7 @@ pub(super) struct Requests<'a> {
 }
 
 impl<'a> Requests<'a> {
-    /// The sequence of the client with this number; each has its own.
+    /// Creates the distinct sequence of the client with this number.
     pub(super) fn new(args: &Args, keyspace: &'a Keyspace, client: usize) -> Self {
         Requests {
             keyspace,
@@ -62,7 +62,7 @@ impl<'a> Requests<'a> {
         }
     }
 
-    /// Draws the next one.
+    /// Generates the next request.
     pub(super) fn draw(&mut self) -> Request<'a> {
         match self.workload {
             Workload::Put => Request::Put(self.pair()),
@@ -83,7 +83,7 @@ impl<'a> Requests<'a> {
             | Workload::Leases
             | Workload::Kubernetes
             | Workload::Pods => {
-                unreachable!("they aren't made of single requests")
+                unreachable!("these workloads have their own drivers")
             }
         }
     }

@@ -1,4 +1,4 @@
-//! `caucus auth`, `user`, `role` and `quota`: who may do what, and how much.
+//! `caucus auth`, `user`, `role` and `quota`: access control and limits.
 
 use std::path::Path;
 
@@ -28,27 +28,29 @@ pub enum Auth {
 /// `caucus user`.
 #[derive(Debug, Subcommand)]
 pub enum User {
-    /// All users.
+    /// List all users.
     List(AskArgs),
-    /// A user.
+    /// Show a user.
     Get {
-        /// The user.
+        /// The user name.
         name: String,
         /// The cluster and the output format.
         #[command(flatten)]
         target: AskArgs,
     },
-    /// Make a user, or change one. What isn't given stays.
-    #[command(after_help = "Examples:
-  caucus user set ann --roles app,status --new-password-from -   reads a line from standard input
-  caucus user set kube-apiserver --roles kube                    comes with a certificate for that name")]
+    /// Create or update a user. Omitted settings are unchanged.
+    #[command(
+        after_help = "Examples:\n  caucus user set ann --roles app,status --new-password-from -   reads a line from \
+     standard input\n  caucus user set kube-apiserver --roles kube                    authenticates with \
+     a client certificate for that name"
+    )]
     Set {
-        /// The user.
+        /// The user name.
         name: String,
-        /// All roles that the user is to have, separated by commas.
+        /// The complete list of the user's roles, separated by commas.
         #[arg(long, value_delimiter = ',', value_name = "ROLE")]
         roles: Option<Vec<String>>,
-        /// A new password. Others on this machine may see it: a file is better.
+        /// The new password. Other users of this machine may see it, so prefer --new-password-from.
         #[arg(
             long,
             value_name = "PASSWORD",
@@ -56,16 +58,16 @@ pub enum User {
             allow_hyphen_values = true
         )]
         new_password: Option<String>,
-        /// A file whose first line is the new password; `-`: standard input.
+        /// A file whose first line is the new password; `-` for standard input.
         #[arg(long, value_name = "FILE")]
         new_password_from: Option<String>,
         /// The cluster and the output format.
         #[command(flatten)]
         target: AskArgs,
     },
-    /// Delete a user. What the user has open ends.
+    /// Delete a user, which also ends the user's open streams.
     Delete {
-        /// The user.
+        /// The user name.
         name: String,
         /// The cluster and the output format.
         #[command(flatten)]
@@ -76,11 +78,11 @@ pub enum User {
 /// `caucus role`.
 #[derive(Debug, Subcommand)]
 pub enum Role {
-    /// All roles.
+    /// List all roles.
     List(AskArgs),
-    /// A role.
+    /// Show a role.
     Get {
-        /// The role.
+        /// The role name.
         name: String,
         /// The cluster and the output format.
         #[command(flatten)]
@@ -92,18 +94,19 @@ pub enum Role {
   caucus role set operator --duty rebalance --compact
   caucus role set guest --read /shared/ --requests-per-s 100 --watches 10")]
     Set {
-        /// The role.
+        /// The role name.
         name: String,
-        /// Keys with this prefix may be read; `/app/*` means `/app/`. This option and the next two can be repeated.
+        /// A key prefix to grant read permission on; `/app/*` means `/app/`. This option, --write and --readwrite can
+        /// be repeated.
         #[arg(long, value_name = "PREFIX")]
         read: Vec<String>,
-        /// Keys with this prefix may be written.
+        /// A key prefix to grant write permission on.
         #[arg(long, value_name = "PREFIX")]
         write: Vec<String>,
-        /// Keys with this prefix may be read and written.
+        /// A key prefix to grant read and write permission on.
         #[arg(long, value_name = "PREFIX")]
         readwrite: Vec<String>,
-        /// What else it may do; each includes those before it.
+        /// The administrative privilege level. Each level includes the lower ones.
         #[arg(long, value_enum, default_value = "none")]
         duty: Duty,
         /// Grant the privilege to compact history. Without this option or --no-compact, an existing role keeps its setting.
@@ -119,9 +122,9 @@ pub enum Role {
         #[command(flatten)]
         target: AskArgs,
     },
-    /// Delete a role: all who have it lose it.
+    /// Delete a role and revoke it from all users.
     Delete {
-        /// The role.
+        /// The role name.
         name: String,
         /// The cluster and the output format.
         #[command(flatten)]
@@ -129,16 +132,16 @@ pub enum Role {
     },
 }
 
-/// What each user with the role gets at one node; without a number, as much as there is.
+/// The per-node limits for each user with the role. An omitted limit means unlimited.
 #[derive(Debug, clap::Args)]
 pub struct Limits {
-    /// The most requests a second of each user, at one node.
+    /// The maximum number of requests per second, per user and node.
     #[arg(long, value_name = "COUNT")]
     requests_per_s: Option<u32>,
-    /// The most open watches of each user, at one node.
+    /// The maximum number of open watches, per user and node.
     #[arg(long, value_name = "COUNT")]
     watches: Option<u32>,
-    /// The most leases of each user, from one node.
+    /// The maximum number of leases, per user and node.
     #[arg(long, value_name = "COUNT")]
     leases: Option<u32>,
 }
@@ -152,7 +155,7 @@ impl Limits {
 /// `caucus quota`.
 #[derive(Debug, Subcommand)]
 pub enum Quota {
-    /// All quotas, and what there is.
+    /// List all quotas and their usage.
     List(AskArgs),
     /// Set the quota on a prefix.
     #[command(after_help = "Example:
@@ -160,10 +163,10 @@ pub enum Quota {
     Set {
         /// The key prefix; `/app/*` means `/app/`.
         prefix: String,
-        /// The most keys.
+        /// The maximum number of keys.
         #[arg(long, value_name = "COUNT", required_unless_present = "bytes")]
         keys: Option<u64>,
-        /// The most bytes of keys and values, without what they were before.
+        /// The maximum total size of keys and values in bytes, excluding history.
         #[arg(long, value_name = "COUNT")]
         bytes: Option<u64>,
         /// The cluster and the output format.
@@ -172,7 +175,7 @@ pub enum Quota {
     },
     /// Remove the quota on a prefix.
     Remove {
-        /// As `list` shows it.
+        /// The key prefix, as `list` shows it.
         prefix: String,
         /// The cluster and the output format.
         #[command(flatten)]
@@ -180,16 +183,16 @@ pub enum Quota {
     },
 }
 
-/// See [`Role::Set`].
+/// The administrative privilege level that [`Role::Set`] assigns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Duty {
-    /// Nothing.
+    /// No administrative privileges.
     None,
-    /// See the state of the cluster.
+    /// View the cluster's status.
     Status,
-    /// Change nodes, groups, and what is where.
+    /// Manage nodes, groups and data placement.
     Rebalance,
-    /// Change users and roles.
+    /// Manage users and roles.
     Admin,
 }
 
@@ -300,7 +303,8 @@ pub(crate) async fn quota(command: Quota) -> Result<(), Fatal> {
     target.output.print(&answer["quotas"].take())
 }
 
-/// A prefix argument. A final `*` means "all keys with this prefix", as in `caucus txn`. Other patterns are not supported.
+/// Parses a prefix argument. A final `*` means "all keys with this prefix", as in `caucus txn`. Other patterns are not
+/// supported.
 fn key_prefix(argument: &str) -> &str {
     let prefix = argument.strip_suffix('*').unwrap_or(argument);
     if prefix.contains('*') || prefix.contains(",/") {
@@ -311,14 +315,14 @@ fn key_prefix(argument: &str) -> &str {
     prefix
 }
 
-/// What stands in a list of the answer, a line each.
+/// Prints the list field `name` of the response, one item per line.
 async fn list(target: AskArgs, name: &str) -> Result<(), Fatal> {
     let endpoints = target.cluster.connect()?;
     let mut answer = endpoints.send_for_json(&get(format!("/v1/{name}"))).await?;
     target.output.print(&answer[name].take())
 }
 
-/// A password as it stands in a file: a line end behind it is no part of it.
+/// Reads a password from the first line of a file, without the line ending.
 fn first_line(file: &str) -> Result<String, Fatal> {
     let text = text::read(Path::new(file))?;
     let line = text.lines().next().unwrap_or_default();

@@ -1,23 +1,23 @@
-//! Options of the commands that ask a cluster and print its answer.
+//! Options of the commands that send a request to a cluster and print the response.
 
 use crate::endpoints::{Ask, Cluster};
 use crate::fatal::Fatal;
 use crate::output::Form;
 
-/// The cluster to ask, and the form of the answer.
+/// The cluster to connect to and the output format.
 #[derive(Debug, clap::Args)]
 pub struct AskArgs {
-    /// The cluster to ask.
+    /// The cluster to connect to.
     #[command(flatten)]
     pub(crate) cluster: Cluster,
 
-    /// Form of the answer.
+    /// The output format.
     #[arg(short, long, value_enum, default_value = "table")]
     pub(crate) output: Form,
 }
 
 impl AskArgs {
-    /// Sends one request and prints the answer.
+    /// Sends one request and prints the response.
     pub(crate) async fn print(&self, ask: &Ask) -> Result<(), Fatal> {
         let answer = self.cluster.connect()?.send_for_text(ask).await?;
         self.output.print(&answer)

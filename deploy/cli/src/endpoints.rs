@@ -1,4 +1,4 @@
-//! Addresses of the cluster, as the command line says them.
+//! The command-line options for connecting to a cluster.
 
 mod sign_in;
 
@@ -19,10 +19,10 @@ pub fn variable(name: &'static str) -> Option<&'static str> {
     (!is_empty).then_some(name)
 }
 
-/// The addresses of the cluster.
+/// The connection options of a cluster.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Cluster {
-    /// Nodes of the cluster, `http://HOST:PORT`, separated by commas. The command fails over if a node is down or frozen.
+    /// Comma-separated node URLs, `http://HOST:PORT`. The command fails over if a node is down or frozen.
     #[arg(
         long,
         env = variable("CAUCUS_ENDPOINTS"),
@@ -33,27 +33,27 @@ pub struct Cluster {
     )]
     pub endpoints: Vec<String>,
 
-    /// Time for one request, in seconds.
+    /// The timeout of one request, in seconds.
     #[arg(long, default_value_t = 10, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     pub timeout: u64,
 
-    /// For `https://`.
+    /// The TLS options for `https://` endpoints.
     #[command(flatten)]
     pub tls: TlsArgs,
 
-    /// Who asks.
+    /// The credentials.
     #[command(flatten)]
     pub sign_in: SignIn,
 }
 
-/// Files for endpoints that speak TLS.
+/// The certificate and key files for TLS endpoints.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct TlsArgs {
-    /// For https: the authorities that may have signed the nodes' certificates [default: those that this machine trusts].
+    /// For https: the CA certificates that verify the nodes [default: the system's trust store].
     #[arg(long = "cacert", env = variable("CAUCUS_CACERT"), value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
 
-    /// For https: the certificate to show to nodes that want one.
+    /// For https: the client certificate for mutual TLS.
     #[arg(
         long = "cert",
         env = variable("CAUCUS_CERT"),
@@ -74,13 +74,13 @@ pub struct TlsArgs {
 }
 
 impl TlsArgs {
-    /// The same for a client.
+    /// Returns the files in the form that the TLS client takes.
     pub fn files(&self) -> ClientFiles {
         client_files([&self.tls_ca, &self.tls_cert, &self.tls_key])
     }
 }
 
-/// What three options name: authorities, a certificate and its key.
+/// Builds the client's TLS files from three options: the CA, a certificate and its key.
 pub fn client_files([ca, cert, key]: [&Option<PathBuf>; 3]) -> ClientFiles {
     let identity = cert.clone().zip(key.clone());
     ClientFiles {
@@ -91,7 +91,7 @@ pub fn client_files([ca, cert, key]: [&Option<PathBuf>; 3]) -> ClientFiles {
 }
 
 impl Cluster {
-    /// Ready to send; nothing is connected yet.
+    /// Returns the endpoints, ready to send requests. Connections are opened lazily.
     pub fn connect(&self) -> Result<Endpoints, Fatal> {
         let timeout = Duration::from_secs(self.timeout);
         let endpoints = connect(&self.endpoints, timeout, &self.tls.files())?;
@@ -107,13 +107,13 @@ impl Cluster {
         Ok(credentials.map(|(user, password)| (user.to_owned(), password.to_owned())))
     }
 
-    /// The same for what keeps leases alive and holds locks.
+    /// Returns an SDK client, for commands that keep leases alive and hold locks.
     pub(crate) fn client(&self) -> Result<caucus_sdk::Client, Fatal> {
         Ok(caucus_sdk::Client::of(self.connect()?))
     }
 }
 
-/// Endpoints as people list them: with spaces, and a comma at the end.
+/// Normalizes a list of endpoints: trims spaces and drops empty items, as left by a trailing comma.
 pub fn listed(endpoints: &[String]) -> Vec<String> {
     let endpoints = endpoints.iter().map(|endpoint| endpoint.trim());
     let endpoints = endpoints.filter(|endpoint| !endpoint.is_empty());
@@ -129,7 +129,7 @@ fn connect(bases: &[String], timeout: Duration, files: &ClientFiles) -> Result<E
     })
 }
 
-/// The nodes of a development cluster.
+/// Returns the endpoints of a development cluster.
 pub fn of_dev(urls: impl Iterator<Item = String>, files: &ClientFiles) -> Result<Endpoints, Fatal> {
     connect(&urls.collect::<Vec<_>>(), PROBE_TIMEOUT, files)
 }

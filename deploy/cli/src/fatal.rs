@@ -1,18 +1,18 @@
-//! The end of the process: one line and an exit code.
+//! Fatal errors: a one-line message and an exit code.
 
 use crate::secrets::redact;
 
-/// A reason to end a command.
+/// An error that terminates a command.
 #[derive(Debug)]
 pub struct Fatal {
-    /// 2 if the operator has to change something first, else 1.
+    /// The exit code: 2 if the operator must fix something first, otherwise 1.
     pub code: u8,
-    /// One line, or nothing if all has been said.
+    /// A one-line message; empty if the error has already been reported.
     pub message: String,
 }
 
 impl Fatal {
-    /// The command, the configuration or the machine has to change first.
+    /// Returns an error for a command line, configuration or machine that must be fixed first.
     pub fn setup(message: impl ToString) -> Fatal {
         Fatal {
             code: 2,
@@ -20,7 +20,7 @@ impl Fatal {
         }
     }
 
-    /// It was tried, and failed.
+    /// Returns an error for an operation that was attempted and failed.
     pub fn failed(message: impl ToString) -> Fatal {
         Fatal {
             code: 1,

@@ -1,7 +1,7 @@
-//! JSON as it was written: numbers keep all their digits, objects their order, strings their escapes.
+//! Lossless JSON handling: numbers keep all their digits, objects their order, and strings their escapes.
 //!
-//! What goes through a float or a sorted map comes out changed. So values and answers stay text, and are looked into
-//! one level at a time.
+//! A round trip through a float or a sorted map would alter a value. Values and responses therefore stay raw text and
+//! are parsed one level at a time.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -10,19 +10,19 @@ use serde::Serialize;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-/// Levels that are laid out line by line; what is nested deeper stays on the line of its parent.
+/// The maximum depth that is pretty-printed. Deeper values stay on the line of their parent.
 pub(crate) const LEVELS_MAX: usize = 64;
 
-/// One level of a value.
+/// The top level of a JSON value.
 #[derive(Debug)]
 pub(crate) enum Shape<'a> {
-    /// Names and values, in their order.
+    /// An object's fields, in their original order.
     Object(Vec<(String, &'a RawValue)>),
-    /// Items.
+    /// An array's items.
     Array(Vec<&'a RawValue>),
     /// A string.
     Text(String),
-    /// A number, `true`, `false` or `null`, as it is written.
+    /// A number, `true`, `false` or `null`, verbatim.
     Plain(&'a str),
 }
 
@@ -35,11 +35,11 @@ impl<'a> Shape<'a> {
             Some(b'"') => serde_json::from_str(text).map(Shape::Text),
             _ => Ok(Shape::Plain(text)),
         };
-        // `"\ud800"` is JSON, and no text.
+        // `"\ud800"` is valid JSON but not valid Unicode.
         shape.unwrap_or(Shape::Plain(text))
     }
 
-    /// Whether it holds nothing to lay out.
+    /// Whether the value is a scalar or an empty container.
     pub(crate) fn is_leaf(&self) -> bool {
         match self {
             Shape::Object(fields) => fields.is_empty(),
@@ -49,7 +49,7 @@ impl<'a> Shape<'a> {
     }
 }
 
-/// A field of an object.
+/// Returns the field with this name.
 pub(crate) fn field<'a>(fields: &[(String, &'a RawValue)], name: &str) -> Option<&'a RawValue> {
     let found = fields.iter().find(|(other, _)| other == name);
     found.map(|(_, value)| *value)
@@ -78,12 +78,12 @@ impl<'de: 'a, 'a> Deserialize<'de> for Fields<'a> {
     }
 }
 
-/// An object under construction.
+/// A builder for a JSON object.
 #[derive(Debug, Default)]
 pub(crate) struct Object(String);
 
 impl Object {
-    /// With one more field; a [`RawValue`] goes in as it is written.
+    /// Appends a field. A [`RawValue`] is inserted verbatim.
     pub(crate) fn with(mut self, name: &str, value: &(impl Serialize + ?Sized)) -> Object {
         self.0.push(if self.0.is_empty() { '{' } else { ',' });
         self.0.push_str(&text_of(name));
@@ -92,7 +92,7 @@ impl Object {
         self
     }
 
-    /// The same if there is something to say.
+    /// Appends a field if the value is present.
     pub(crate) fn with_some(self, name: &str, value: Option<&(impl Serialize + ?Sized)>) -> Object {
         match value {
             Some(value) => self.with(name, value),
@@ -100,27 +100,28 @@ impl Object {
         }
     }
 
-    /// All of it.
+    /// Finishes the object.
     pub(crate) fn end(mut self) -> Box<RawValue> {
         if self.0.is_empty() {
             self.0.push('{');
         }
         self.0.push('}');
-        RawValue::from_string(self.0).expect("names and values between braces")
+        RawValue::from_string(self.0).expect("the builder produces valid JSON")
     }
 }
 
 fn text_of(value: &(impl Serialize + ?Sized)) -> String {
-    serde_json::to_string(value).expect("names are strings, and memory takes all")
+    serde_json::to_string(value).expect("serializing to a string cannot fail with string keys")
 }
 
-/// A value from a command line: JSON if it is some, else text. As it was typed, either way.
+/// Parses a command-line value as JSON if it is valid, and otherwise as a string. The input is preserved verbatim in
+/// both cases.
 pub fn value_of(text: &str) -> Box<RawValue> {
     json_of(text).unwrap_or_else(|| string(text))
 }
 
-/// JSON as it was typed, if it is some. A word by itself has to be readable, too: `12e5555`, a short commit hash, is a
-/// number that fits nowhere, and meant as text.
+/// Returns the text verbatim as JSON if it is valid. A scalar must also be representable: `12e5555`, a short commit
+/// hash, is an out-of-range number and is meant as a string.
 pub(crate) fn json_of(text: &str) -> Option<Box<RawValue>> {
     let json: Box<RawValue> = serde_json::from_str(text).ok()?;
     let is_readable = json.get().starts_with(['{', '['])
@@ -128,12 +129,12 @@ pub(crate) fn json_of(text: &str) -> Option<Box<RawValue>> {
     is_readable.then_some(json)
 }
 
-/// Text as a string of JSON.
+/// Encodes text as a JSON string.
 pub(crate) fn string(text: &str) -> Box<RawValue> {
-    RawValue::from_string(text_of(text)).expect("a string is JSON")
+    RawValue::from_string(text_of(text)).expect("an encoded string is valid JSON")
 }
 
-/// The same value on one line. Strings have no line breaks in them, so only the layout changes.
+/// Returns the value on one line. JSON strings contain no raw line breaks, so only whitespace changes.
 pub(crate) fn one_line(json: &str) -> Cow<'_, str> {
     if !json.contains(['\n', '\r']) {
         return Cow::Borrowed(json);
@@ -143,7 +144,7 @@ pub(crate) fn one_line(json: &str) -> Cow<'_, str> {
     Cow::Owned(lines.join(" "))
 }
 
-/// Control characters as escapes, so that what is shown can't move the cursor. In JSON it is the same value.
+/// Escapes control characters, so that the output cannot move the terminal's cursor. A JSON value keeps its meaning.
 pub(crate) fn visible(text: &str) -> Cow<'_, str> {
     if !text.chars().any(char::is_control) {
         return Cow::Borrowed(text);
@@ -155,7 +156,7 @@ pub(crate) fn visible(text: &str) -> Cow<'_, str> {
     Cow::Owned(visible.collect())
 }
 
-/// The same value with a line for each field and item.
+/// Pretty-prints a value, with one line per field and item.
 pub(crate) fn laid_out(json: &RawValue) -> String {
     let mut layout = Layout {
         out: String::with_capacity(json.get().len() * 2),
@@ -175,7 +176,7 @@ pub(crate) fn laid_out(json: &RawValue) -> String {
     layout.out
 }
 
-/// The length of the string that a text begins with, with its quotes.
+/// Returns the length of the JSON string at the start of `text`, including its quotes.
 fn string_length(text: &str) -> usize {
     let mut escaped = false;
     let end = text.bytes().skip(1).position(|byte| {
@@ -189,7 +190,7 @@ fn string_length(text: &str) -> usize {
 struct Layout {
     out: String,
     level: usize,
-    /// A bracket stands last.
+    /// Whether the last token was an opening bracket.
     opened: bool,
 }
 
@@ -223,7 +224,7 @@ impl Layout {
         }
     }
 
-    /// The first thing in a bracket has a line of its own.
+    /// Starts a new line for the first element after an opening bracket.
     fn begin(&mut self) {
         if std::mem::take(&mut self.opened) {
             self.break_line(self.level);
@@ -246,7 +247,7 @@ mod tests {
         r#"{"b": 1.10, "a": [12e5, {}, [ ], "x\"y,{"], "n": 12345678901234567890123}"#;
 
     #[test]
-    fn a_layout_changes_only_white_space() {
+    fn pretty_printing_changes_only_whitespace() {
         let raw: &RawValue = serde_json::from_str(WRITTEN).unwrap();
         let expected = "{\n  \"b\": 1.10,\n  \"a\": [\n    12e5,\n    {},\n    [],\n    \"x\\\"y,{\"\n  ],\n  \
                         \"n\": 12345678901234567890123\n}";
@@ -259,14 +260,14 @@ mod tests {
     }
 
     #[test]
-    fn a_layout_is_that_of_everybody() {
+    fn pretty_printing_matches_serde_json() {
         let value = serde_json::json!({"a": [1, {"b": []}, "ü\\"], "c": {"d": null}});
         let raw = value_of(&value.to_string());
         assert_eq!(laid_out(&raw), format!("{value:#}"));
     }
 
     #[test]
-    fn values_are_kept_as_typed() {
+    fn values_are_preserved_verbatim() {
         for (typed, json) in [
             ("1.10", "1.10"),
             ("12e5", "12e5"),
@@ -282,13 +283,13 @@ mod tests {
     }
 
     #[test]
-    fn objects_are_built_and_looked_into() {
+    fn objects_are_built_and_parsed() {
         let object = Object::default().with("z", &value_of("1.0")).with("a", "t");
         let object = object.with_some("n", None::<&str>).end();
         assert_eq!(object.get(), r#"{"z":1.0,"a":"t"}"#);
         assert_eq!(Object::default().end().get(), "{}");
         let Shape::Object(fields) = Shape::of(&object) else {
-            panic!("it is an object");
+            panic!("expected an object");
         };
         assert_eq!(field(&fields, "z").map(RawValue::get), Some("1.0"));
         let half = RawValue::from_string(r#""\ud800""#.to_owned()).unwrap();
@@ -296,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_fits_on_a_line() {
+    fn one_line_output_has_no_line_breaks_or_control_characters() {
         assert_eq!(
             one_line("{\r\n  \"a\": 1,\n\n  \"b\": 2\n}"),
             "{ \"a\": 1, \"b\": 2 }"

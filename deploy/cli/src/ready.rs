@@ -5,7 +5,7 @@ use hyper::Method;
 use crate::endpoints::{Ask, Cluster, Error};
 use crate::fatal::Fatal;
 
-/// Asks each endpoint for itself, and fails with the first that isn't ready.
+/// Probes each endpoint individually, and fails at the first one that is not ready.
 pub(crate) async fn run(cluster: Cluster) -> Result<(), Fatal> {
     let endpoints = cluster.connect()?;
     let ask = Ask::new(Method::GET, "/readyz".to_owned());

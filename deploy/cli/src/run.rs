@@ -114,7 +114,7 @@ pub fn recipe(command: recipes::Command) -> Result<(), Fatal> {
     exit_code(on_one_core(recipes::run(command))?)
 }
 
-/// The exit code of another command is this one's.
+/// Propagates the exit code of a child command.
 fn exit_code(code: u8) -> Result<(), Fatal> {
     let message = String::new();
     match code {
@@ -123,15 +123,15 @@ fn exit_code(code: u8) -> Result<(), Fatal> {
     }
 }
 
-/// Runs on the main thread alone. `dev` counts on it: the system ends its children when the
-/// *thread* that started them is gone.
+/// Runs a future on the main thread only. `dev` relies on this: the kernel kills its children when the *thread* that
+/// started them exits.
 pub fn on_one_core<T>(future: impl Future<Output = T>) -> T {
-    // `block_on` would compile all that it polls in each of the places where it does.
+    // The future is boxed, because `block_on` would otherwise instantiate its code at each place where it polls.
     let future: Pin<Box<dyn Future<Output = T> + '_>> = Box::pin(future);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
     runtime
-        .expect("the system gives an event queue")
+        .expect("failed to create the async runtime")
         .block_on(future)
 }

@@ -1,5 +1,5 @@
-//! Messages of a stream, as they were written. One that can't be read doesn't end it: what shows of it is shown, and it
-//! is said.
+//! Reads the messages of a stream verbatim. A message with invalid UTF-8 does not end the stream: it is decoded
+//! lossily, with a warning.
 
 use caucus_sdk::Lines;
 use serde_json::value::RawValue;
@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 use crate::endpoints::{Endpoints, Error};
 use crate::json::{Shape, field};
 
-/// A stream at one node.
+/// A message stream from one node.
 #[derive(Debug)]
 pub(crate) struct Messages {
     lines: Lines,
@@ -19,12 +19,12 @@ pub(crate) struct Messages {
 pub(crate) struct Message {
     /// The name of the event.
     pub(crate) event: String,
-    /// All of it.
+    /// The complete message.
     pub(crate) text: Box<RawValue>,
 }
 
 impl Messages {
-    /// Opens it at the endpoint in use, behind the last message that was seen.
+    /// Opens the stream at the current endpoint, resuming after the revision `last`.
     pub(crate) async fn open(
         endpoints: &Endpoints,
         path: &str,
@@ -36,13 +36,13 @@ impl Messages {
         })
     }
 
-    /// The revision after which changes are told, if it is a watch.
+    /// Returns the revision after which a watch reports changes.
     pub(crate) fn revision(&self) -> Option<u64> {
         self.lines.revision()
     }
 
-    /// The next message that says something; `None`: the connection has ended. The stream's own end is an error, as it
-    /// says why.
+    /// Returns the next message other than a keepalive, or `None` if the connection has closed. An `end` message
+    /// becomes an error with its reason.
     pub(crate) async fn next(&mut self) -> Result<Option<Message>, Error> {
         while let Some(line) = self.lines.next_line().await? {
             let message = self.read(&line)?;
@@ -62,25 +62,26 @@ impl Messages {
         if let Some(message) = std::str::from_utf8(line).ok().and_then(Message::of) {
             return Ok(message);
         }
-        // Of nodes that take text for JSON without looking into it.
+        // Some nodes accept text as JSON without validating its encoding.
         let shown = Message::of(&String::from_utf8_lossy(line));
         let message = shown.ok_or_else(|| Error::NoAnswer {
             endpoint: self.endpoint.clone(),
-            reason: "this is no stream of messages".to_owned(),
+            reason: "the response is not a message stream".to_owned(),
             unsent: false,
         })?;
         let revision = message.number("revision");
         let revision =
             revision.map_or(String::new(), |revision| format!(" of revision {revision}"));
         eprintln!(
-            "a value{revision} is not UTF-8: \u{fffd} stands for what can't be shown; `caucus kv get KEY` has the bytes"
+            "a value{revision} is not UTF-8: \u{fffd} replaces the invalid bytes; `caucus kv get KEY` \
+             returns the raw value"
         );
         Ok(message)
     }
 }
 
 impl Message {
-    /// Reads a line; none if it isn't one of Caucus.
+    /// Parses a line. Returns `None` if it is not a Caucus message.
     pub(crate) fn of(line: &str) -> Option<Message> {
         let text: Box<RawValue> = serde_json::from_str(line).ok()?;
         let Shape::Object(fields) = Shape::of(&text) else {
@@ -91,7 +92,7 @@ impl Message {
         Some(Message { event, text })
     }
 
-    /// A field with a number.
+    /// Returns a numeric field.
     pub(crate) fn number(&self, name: &str) -> Option<u64> {
         match Shape::of(&self.text) {
             Shape::Object(fields) => serde_json::from_str(field(&fields, name)?.get()).ok(),
@@ -109,7 +110,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers one request with these bytes, and closes.
+    /// Starts a fake node that responds to one request with these bytes and closes the connection.
     async fn node(body: &'static [u8]) -> Endpoints {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_goes_on_behind_what_cannot_be_read() {
+    async fn stream_continues_after_invalid_utf8() {
         let sent = b"{\"event\":\"changes\",\"revision\":6,\"changes\":[{\"value\":{\n\"v\": 1.10\r\n}}]}\n\
                      {\"event\":\"alive\"}\n\
                      {\"event\":\"changes\",\"revision\":7,\"changes\":[{\"value\":\"Z\xfcrich\"}]}\n\
@@ -141,7 +142,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_end_says_why_and_strangers_are_left() {
+    async fn end_message_and_foreign_response_are_errors() {
         let sent = b"{\"event\":\"end\",\"code\":\"compacted\",\"retryable\":false}\n";
         let mut ended = Messages::open(&node(sent).await, "/", None).await.unwrap();
         assert_eq!(ended.next().await.unwrap_err().code(), Some("compacted"));

@@ -1,7 +1,7 @@
-//! Text from files and standard input, as editors, Windows and spreadsheets save it.
+//! Decodes text from files and standard input, in the encodings that editors, Windows and spreadsheets produce.
 //!
-//! A byte-order mark is skipped and UTF-16 is read. What is neither that nor UTF-8 is refused with the number of its
-//! line, never replaced. Everything that is read as text comes through here.
+//! A byte-order mark is skipped, and UTF-16 is decoded. Input that is neither UTF-8 nor UTF-16 is rejected with its
+//! line number and never decoded lossily. All text input goes through this module.
 
 use std::borrow::Cow;
 use std::io::{self, Read as _};
@@ -11,38 +11,38 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _};
 
 use crate::fatal::Fatal;
 
-/// A way to keep text in bytes.
+/// A text encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Encoding {
     Utf8,
-    /// As PowerShell's `>` writes it.
+    /// The encoding that PowerShell's `>` writes.
     Utf16Little,
     Utf16Big,
 }
 
-/// Bytes that are no text.
+/// The error for input that is invalid in the detected encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NotText(Encoding);
 
 impl std::fmt::Display for NotText {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self.0 {
-            Encoding::Utf8 => "not UTF-8; save the file in that encoding",
+            Encoding::Utf8 => "not UTF-8; save the file as UTF-8",
             Encoding::Utf16Little | Encoding::Utf16Big => {
-                "not UTF-16, as the file begins; save it as UTF-8"
+                "not valid UTF-16, although the file starts as UTF-16; save it as UTF-8"
             }
         })
     }
 }
 
 impl Encoding {
-    /// By the first bytes; also how many of them are the mark.
+    /// Detects the encoding from the first bytes. Also returns the length of the byte-order mark.
     fn of(start: &[u8]) -> (Encoding, usize) {
         match start {
             [0xef, 0xbb, 0xbf, ..] => (Encoding::Utf8, 3),
             [0xff, 0xfe, ..] => (Encoding::Utf16Little, 2),
             [0xfe, 0xff, ..] => (Encoding::Utf16Big, 2),
-            // Without the mark: no text begins with a character and a zero.
+            // Without a byte-order mark, a zero in one of the first two bytes indicates UTF-16.
             [1..=255, 0, ..] => (Encoding::Utf16Little, 0),
             [0, 1..=255, ..] => (Encoding::Utf16Big, 0),
             _ => (Encoding::Utf8, 0),
@@ -67,7 +67,7 @@ impl Encoding {
     }
 }
 
-/// The text of a whole file; if it is none, also the line, from 1, where that shows.
+/// Decodes a whole file. An error includes the 1-based number of the invalid line.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, (usize, NotText)> {
     let (encoding, mark) = Encoding::of(bytes);
     let bytes = &bytes[mark..];
@@ -80,14 +80,14 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, (usize, NotText)> {
                     .count()
                     + 1
             }
-            // A line can't be told before it is decoded.
+            // UTF-16 lines cannot be counted before they are decoded.
             Encoding::Utf16Little | Encoding::Utf16Big => 1,
         };
         (line, wrong)
     })
 }
 
-/// The text of a file, or of standard input for `-`.
+/// Reads the text of a file, or of standard input for `-`.
 pub(crate) fn read(file: &Path) -> Result<String, Fatal> {
     let bytes = read_bytes(file)?;
     let text = decode(&bytes)
@@ -95,7 +95,7 @@ pub(crate) fn read(file: &Path) -> Result<String, Fatal> {
     Ok(text?.into_owned())
 }
 
-/// A file, or standard input for `-`, as it is.
+/// Reads the raw bytes of a file, or of standard input for `-`.
 pub(crate) fn read_bytes(file: &Path) -> Result<Vec<u8>, Fatal> {
     let read = match is_stdin(file) {
         true => {
@@ -107,12 +107,12 @@ pub(crate) fn read_bytes(file: &Path) -> Result<Vec<u8>, Fatal> {
     read.map_err(|error| Fatal::setup(format!("{}: {error}", name(file))))
 }
 
-/// Whether a file's name stands for standard input.
+/// Whether the path denotes standard input.
 pub(crate) fn is_stdin(file: &Path) -> bool {
     file.as_os_str() == "-"
 }
 
-/// A file as messages call it.
+/// Returns the name of a file for use in messages.
 pub(crate) fn name(file: &Path) -> String {
     match is_stdin(file) {
         true => "standard input".to_owned(),
@@ -120,7 +120,7 @@ pub(crate) fn name(file: &Path) -> String {
     }
 }
 
-/// Whether values of a media type are kept as UTF-8: JSON, and `text/…` that names no other character set.
+/// Whether values of a media type are stored as UTF-8: JSON, and `text/…` without a different charset.
 pub(crate) fn is_kept_as_text(content_type: &str) -> bool {
     let lower = content_type.to_ascii_lowercase();
     let (essence, parameters) = lower.split_once(';').unwrap_or((&lower, ""));
@@ -130,7 +130,7 @@ pub(crate) fn is_kept_as_text(content_type: &str) -> bool {
     is_text && (!parameters.contains("charset") || parameters.contains("utf-8"))
 }
 
-/// Lines of a file that may be larger than memory.
+/// Reads the lines of a file that may be larger than memory.
 #[derive(Debug)]
 pub(crate) struct LineReader<R> {
     source: R,
@@ -138,12 +138,12 @@ pub(crate) struct LineReader<R> {
     line: Vec<u8>,
 }
 
-/// One line, with its end.
+/// One line, including its terminator.
 #[derive(Debug)]
 pub(crate) struct Line<'a> {
-    /// Its length in the file.
+    /// The length of the line in the file, in bytes.
     pub(crate) length: usize,
-    /// Its text, if it is some.
+    /// The decoded text, or the decoding error.
     pub(crate) text: Result<Cow<'a, str>, NotText>,
 }
 
@@ -156,7 +156,7 @@ impl<R: AsyncBufRead + Unpin> LineReader<R> {
         }
     }
 
-    /// The next line; none at the end.
+    /// Returns the next line, or `None` at the end of the input.
     pub(crate) async fn next(&mut self) -> io::Result<Option<Line<'_>>> {
         self.line.clear();
         let (mut encoding, mut mark) = (self.encoding, 0);
@@ -179,7 +179,7 @@ impl<R: AsyncBufRead + Unpin> LineReader<R> {
         }))
     }
 
-    /// Whether the byte that was read last ends the line; in UTF-16 it may be half of another character.
+    /// Whether the last byte read ends the line. In UTF-16, it may be half of another character.
     async fn is_whole(&mut self, encoding: Encoding) -> io::Result<bool> {
         let is_even = self.line.len().is_multiple_of(2);
         match encoding {
@@ -203,7 +203,7 @@ mod tests {
         text.encode_utf16().flat_map(bytes).collect()
     }
 
-    /// The same text as people's programs save it.
+    /// Returns the text in each supported encoding, with and without a byte-order mark.
     fn saved(text: &str) -> Vec<Vec<u8>> {
         let marked = format!("\u{feff}{text}");
         vec![
@@ -216,11 +216,11 @@ mod tests {
         ]
     }
 
-    // With characters that have the byte of a line break in them.
+    // The text includes characters whose UTF-16 encoding contains the newline byte.
     const TEXT: &str = "{\"a\": \"Zürich 🙂\"}\r\n\nĊ਀ \u{a0a}\n end";
 
     #[test]
-    fn files_are_read_as_they_are_saved() {
+    fn files_are_decoded_in_all_encodings() {
         for bytes in saved(TEXT) {
             assert_eq!(decode(&bytes).as_deref(), Ok(TEXT), "{bytes:x?}");
         }
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bytes_that_are_no_text_are_refused_with_their_line() {
+    async fn invalid_text_is_rejected_with_its_line_number() {
         let latin = b"one\ntwo\nZ\xfcrich\n";
         let (line, wrong) = decode(latin).unwrap_err();
         assert_eq!(line, 3);
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn media_types_of_text() {
+    fn text_media_types_are_detected() {
         for (content_type, is_text) in [
             ("text/plain", true),
             ("Text/CSV; charset=UTF-8", true),

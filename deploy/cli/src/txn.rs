@@ -15,37 +15,36 @@ use crate::text;
 
 /// Options of `caucus txn`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "\
-COMPARE is FIELD(KEY) = VALUE with one of = != < >; FIELD is version, create_revision, revision, number, count or
-value. OPERATION is put KEY VALUE, get KEY, delete KEY, increment KEY N or append KEY TEXT. A KEY that ends in * stands
-for all keys that begin so. A VALUE is JSON if it is some, else text, and is kept as it is written.
-
-Examples:
-  caucus txn --if 'version(/leader) = 0' --then 'put /leader me' --else 'get /leader'
-  caucus txn --if 'value(/price) = 1.10' --then 'put /price 1.20' --check
-  caucus txn transaction.json                      the body of POST /v1/txn")]
+#[command(
+    after_help = "COMPARE is FIELD(KEY) = VALUE with one of = != < >; FIELD is version, create_revision, revision, \
+ number, count or\nvalue. OPERATION is put KEY VALUE, get KEY, delete KEY, increment KEY N or append KEY \
+ TEXT. A KEY that ends in * selects\nall keys with that prefix. A VALUE is JSON if it is valid JSON, and \
+ text otherwise; it is stored verbatim.\n\nExamples:\n  caucus txn --if 'version(/leader) = 0' --then \
+ 'put /leader me' --else 'get /leader'\n  caucus txn --if 'value(/price) = 1.10' --then 'put /price \
+ 1.20' --check\n  caucus txn transaction.json                      the body of POST /v1/txn"
+)]
 pub struct Args {
-    /// The transaction as JSON; `-` is standard input.
+    /// A file with the transaction in JSON; `-` for standard input.
     #[arg(conflicts_with_all = ["compares", "then", "otherwise"])]
     file: Option<PathBuf>,
 
-    /// What must hold; all of them must.
+    /// A condition. If repeated, all conditions must hold.
     #[arg(long = "if", value_name = "COMPARE")]
     compares: Vec<String>,
 
-    /// What is done if all hold.
+    /// An operation to execute if all conditions hold.
     #[arg(long, value_name = "OPERATION")]
     then: Vec<String>,
 
-    /// What is done otherwise.
+    /// An operation to execute otherwise.
     #[arg(long = "else", value_name = "OPERATION")]
     otherwise: Vec<String>,
 
-    /// End with 1 if it was executed, and what must hold didn't.
+    /// Exit with 1 if the transaction was executed but its conditions did not hold.
     #[arg(long)]
     check: bool,
 
-    /// However often it is sent with this name, it is executed once.
+    /// An idempotency key. The transaction is executed once, however often it is sent with this key.
     #[arg(long, value_name = "NAME")]
     idempotency_key: Option<String>,
 
@@ -53,13 +52,13 @@ pub struct Args {
     target: AskArgs,
 }
 
-/// Of an answer, what decides on the exit code.
+/// The field of the response that determines the exit code.
 #[derive(Deserialize)]
 struct Done {
     succeeded: bool,
 }
 
-/// Sends it, and prints what it did.
+/// Sends the transaction and prints the result.
 pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     let body = match &args.file {
         Some(file) => text::read(file)?,
@@ -79,7 +78,7 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     args.target.output.print(&answer)?;
     let done: Option<Done> = serde_json::from_str(answer.get()).ok();
     match args.check && done.is_some_and(|done| !done.succeeded) {
-        true => Err(Fatal::failed("what had to hold does not")),
+        true => Err(Fatal::failed("the transaction's conditions did not hold")),
         false => Ok(()),
     }
 }
@@ -93,13 +92,13 @@ fn of_short_forms(args: &Args) -> Result<Written, String> {
     };
     let (then, otherwise) = (operations(&args.then)?, operations(&args.otherwise)?);
     if then.is_empty() && otherwise.is_empty() {
-        return Err("give a FILE, or --then or --else".to_owned());
+        return Err("specify a FILE, or --then or --else".to_owned());
     }
     let body = Object::default().with("if", &compares.collect::<Result<Vec<_>, _>>()?);
     Ok(body.with("then", &then).with("else", &otherwise).end())
 }
 
-/// `FIELD(KEY) IS VALUE`.
+/// Parses `FIELD(KEY) IS VALUE`.
 fn compare(text: &str) -> Result<Written, String> {
     const FIELDS: [&str; 6] = [
         "version",
@@ -109,7 +108,7 @@ fn compare(text: &str) -> Result<Written, String> {
         "count",
         "value",
     ];
-    let wrong = || format!("--if wants FIELD(KEY) = VALUE with one of = != < >, not `{text}`");
+    let wrong = || format!("--if expects FIELD(KEY) = VALUE with one of = != < >, not `{text}`");
     let (field, rest) = text.split_once('(').ok_or_else(wrong)?;
     let (key, rest) = key_and_rest(rest).ok_or_else(wrong)?;
     let is = ["!=", "=", "<", ">"]
@@ -119,7 +118,7 @@ fn compare(text: &str) -> Result<Written, String> {
     let field = field.trim();
     if !FIELDS.contains(&field) {
         return Err(format!(
-            "--if compares {}, not `{field}`",
+            "--if supports the fields {}, not `{field}`",
             FIELDS.join(", ")
         ));
     }
@@ -132,23 +131,23 @@ fn compare(text: &str) -> Result<Written, String> {
     let number: i64 = text
         .trim()
         .parse()
-        .map_err(|_| format!("--if: {field} is a whole number, not `{text}`"))?;
+        .map_err(|_| format!("--if: {field} must be an integer, not `{text}`"))?;
     Ok(compare.with(field, &number).end())
 }
 
-/// The key and what follows its bracket. Keys may have brackets, and so may values: it is the first one that a comparison
-/// follows.
+/// Splits the key from the text after its closing parenthesis. Keys and values may contain parentheses, so the closing
+/// one is the first that is followed by a comparison operator.
 fn key_and_rest(text: &str) -> Option<(&str, &str)> {
     let ends = text.match_indices(')').map(|(end, _)| end);
     let mut parts = ends.map(|end| (&text[..end], text[end + 1..].trim_start()));
     parts.find(|(_, rest)| rest.starts_with(['!', '=', '<', '>']))
 }
 
-/// `VERB KEY [REST]`; behind the one space after the key everything belongs to the value.
+/// Parses `VERB KEY [REST]`. Everything after the single space that follows the key is the value.
 fn operation(text: &str) -> Result<Written, String> {
     let mut words = text.trim_start().splitn(3, ' ');
     let (verb, key) = (words.next().unwrap_or_default(), words.next());
-    let key = key.ok_or_else(|| format!("`{text}` names no key"))?;
+    let key = key.ok_or_else(|| format!("`{text}` has no key"))?;
     let rest = words.next();
     let body = match (verb, rest) {
         ("get" | "delete", rest) if rest.is_none_or(|rest| rest.trim().is_empty()) => span(key),
@@ -156,12 +155,13 @@ fn operation(text: &str) -> Result<Written, String> {
         ("append", Some(text)) => of_key(key).with("text", text),
         ("increment", Some(by)) => {
             let number = by.trim().parse::<i64>();
-            let number = number.map_err(|_| format!("`{by}` is not a whole number"))?;
+            let number = number.map_err(|_| format!("`{by}` is not an integer"))?;
             of_key(key).with("by", &number)
         }
         _ => {
             return Err(format!(
-                "`{text}` is none of put KEY VALUE, get KEY, delete KEY, increment KEY N, append KEY TEXT"
+                "invalid operation `{text}`: expected put KEY VALUE, get KEY, delete KEY, increment KEY \
+                 N or append KEY TEXT"
             ));
         }
     };
@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn short_forms() {
+    fn short_forms_are_parsed() {
         for (typed, read) in [
             ("version(/a) = 0", r#"{"key":"/a","is":"=","version":0}"#),
             ("count(/b/*)<3", r#"{"prefix":"/b/","is":"<","count":3}"#),
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn unreadable_short_forms_are_explained() {
+    fn invalid_short_forms_have_helpful_errors() {
         for wrong in [
             "version /a = 0",
             "size(/a) = 0",

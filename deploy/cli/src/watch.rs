@@ -1,4 +1,4 @@
-//! `caucus watch`: changes as they happen, through nodes that go and come.
+//! `caucus watch`: streams changes, with failover between nodes.
 
 use std::time::Duration;
 
@@ -11,90 +11,88 @@ use crate::kv::encoded;
 use crate::output::{self, cell, print_bytes};
 use crate::stream::{Message, Messages};
 
-/// Before a stream that ended is asked for again.
+/// The delay before a closed stream is reopened.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Between marks of progress that nobody asked for, in seconds.
+/// The interval of progress notifications without `--progress`, in seconds.
 const PROGRESS_S: u64 = 60;
 
 /// Options of `caucus watch`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "\
-It goes on at another node if one fails, and misses nothing.
-
-Examples:
-  caucus watch --prefix /config/ --initial
-  caucus watch --glob '/app/*/port' --changed --previous
-  caucus watch /jobs/next --count 1 -o json")]
+#[command(
+    after_help = "If a node fails, the watch resumes at another node without missing any change.\n\nExamples:\n  caucus \
+ watch --prefix /config/ --initial\n  caucus watch --glob '/app/*/port' --changed --previous\n  caucus \
+ watch /jobs/next --count 1 -o json"
+)]
 pub struct Args {
-    /// The key; without one, and without --prefix, all keys.
+    /// The key to watch. Without a key or --prefix, all keys are watched.
     #[arg(conflicts_with = "prefix")]
     key: Option<String>,
 
-    /// All keys that begin so.
+    /// The key prefix to watch.
     #[arg(long)]
     prefix: Option<String>,
 
-    /// The first revision whose changes are shown; without it, what happens from now on.
+    /// The first revision to show changes from. By default, only new changes are shown.
     #[arg(long, value_name = "REVISION", conflicts_with = "initial")]
     from: Option<u64>,
 
-    /// First the keys as they are.
+    /// Show the current state of the keys first.
     #[arg(long)]
     initial: bool,
 
-    /// With what was there before.
+    /// Include the previous value of each changed key.
     #[arg(long)]
     previous: bool,
 
-    /// Without values.
+    /// Omit the values.
     #[arg(long)]
     keys_only: bool,
 
-    /// Only changes of this kind.
+    /// The only type of change to show.
     #[arg(long, value_parser = ["put", "delete"])]
     only: Option<String>,
 
-    /// Only keys that match, as in `/app/*/port` or `/app/**`.
+    /// A pattern that keys must match, such as `/app/*/port` or `/app/**`.
     #[arg(long, value_name = "PATTERN")]
     glob: Option<String>,
 
-    /// Only keys with at most so many segments after the prefix.
+    /// The maximum number of key segments after the prefix.
     #[arg(long)]
     depth: Option<u64>,
 
-    /// Only changes of the value.
+    /// Show only changes that alter the value.
     #[arg(long)]
     changed: bool,
 
-    /// A line with the revision reached, about every so many seconds.
+    /// The approximate interval of progress notifications, which print the current revision.
     #[arg(long, value_name = "SECONDS")]
     progress: Option<u64>,
 
-    /// End after so many changes.
+    /// The number of changes after which to exit.
     #[arg(long, value_name = "N")]
     count: Option<u64>,
 
     #[command(flatten)]
     cluster: Cluster,
 
-    /// Form of the changes.
+    /// The output format.
     #[arg(short, long, value_enum, default_value = "text")]
     output: Form,
 }
 
-/// Form of the changes.
+/// The output format of a watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Form {
-    /// A line a change: revision, what happened, key, value; `table` means the same.
+    /// One line per change: revision, type, key and value; `table` is an alias.
     #[value(alias = "table")]
     Text,
-    /// A line of JSON a revision, as the API gives it.
+    /// One line of JSON per revision, as the API returns it.
     Json,
-    /// A document of YAML a revision.
+    /// One YAML document per revision.
     Yaml,
 }
 
-/// Watches until it is stopped, has shown enough, or can't go on.
+/// Watches until it is interrupted, reaches `--count`, or gets a non-retryable error.
 pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     let endpoints = args.cluster.connect()?;
     let path = path(&args);
@@ -140,7 +138,7 @@ fn path(args: &Args) -> String {
     add("glob", args.glob.clone());
     add("depth", args.depth.map(|depth| depth.to_string()));
     add("changed", flag(args.changed));
-    // Also unasked: what nothing happens to for long would else be asked for again from a past that is gone.
+    // Always request progress notifications. An idle watch would otherwise resume from a compacted revision.
     add(
         "progress",
         Some(args.progress.unwrap_or(PROGRESS_S).to_string()),
@@ -149,10 +147,11 @@ fn path(args: &Args) -> String {
     path
 }
 
-/// One stream, to its end; whether all that was asked for is shown.
+/// Reads one stream to its end. Returns whether the watch is finished.
 async fn attempt(endpoints: &Endpoints, path: &str, shown: &mut Shown) -> Result<bool, Error> {
     let mut messages = Messages::open(endpoints, path, shown.last).await?;
-    // So that nothing is missed if it is cut before the first message. The keys as they are come whole or anew.
+    // Record the start revision, so that nothing is missed if the stream breaks before the first message. An incomplete
+    // initial state is requested again in full.
     if !shown.initial {
         shown.last = shown.last.or(messages.revision());
     }
@@ -164,20 +163,20 @@ async fn attempt(endpoints: &Endpoints, path: &str, shown: &mut Shown) -> Result
     Ok(false)
 }
 
-/// The lines that were shown so far.
+/// Prints the messages of a watch and tracks its position.
 struct Shown {
     form: Form,
-    /// Also how far the watch has got.
+    /// Whether to print progress notifications.
     progress: bool,
     initial: bool,
-    /// Changes still to show.
+    /// The number of changes still to print.
     left: u64,
-    /// The revision up to which all was shown.
+    /// The revision up to which all changes have been printed.
     last: Option<u64>,
 }
 
 impl Shown {
-    /// Shows a message; whether that is enough.
+    /// Prints a message. Returns whether the watch is finished.
     fn show(&mut self, message: &Message) -> bool {
         if message.event != "state" {
             self.last = message.number("revision").or(self.last);
@@ -191,7 +190,7 @@ impl Shown {
             Form::Text => text(message),
         };
         if print_bytes(text.as_bytes()).is_err() {
-            // Nobody reads any more.
+            // Standard output is closed.
             return true;
         }
         self.left = self.left.saturating_sub(changes(message).len() as u64);
@@ -217,7 +216,7 @@ fn changes(message: &Message) -> Vec<Fields<'_>> {
     }
 }
 
-/// A field for eyes; what is no text is shown in base64.
+/// Formats a field for display. Binary data is shown in base64.
 fn column(fields: &Fields<'_>, name: &str) -> String {
     let encoded = || {
         Some(format!(
@@ -229,7 +228,7 @@ fn column(fields: &Fields<'_>, name: &str) -> String {
     plain.or_else(encoded).unwrap_or_default()
 }
 
-/// A message as lines for eyes.
+/// Formats a message as human-readable lines.
 fn text(message: &Message) -> String {
     let revision = message.number("revision").unwrap_or(0);
     let line = |event: &str, of: &Fields<'_>| {
@@ -241,7 +240,7 @@ fn text(message: &Message) -> String {
             columns.join("\t"),
             previous.unwrap_or_default()
         );
-        // A tab in a value is escaped: these are columns that are empty.
+        // Tabs in values are escaped, so trailing tabs are only empty columns.
         line.trim_end_matches('\t').to_owned() + "\n"
     };
     match message.event.as_str() {
@@ -266,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_a_line_each() {
+    fn each_change_is_printed_on_one_line() {
         let message = r#"{"event":"changes","revision":7,"changes":[
             {"type":"put","key":"/a","value":{"x": 1.10},"previous":{"value":"old"}},
             {"type":"put","key":"/b","value":"two\nlines "},

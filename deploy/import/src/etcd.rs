@@ -1,14 +1,13 @@
-//! `caucus import etcd`: page after page at one revision of the source, put through etcd's API of the
-//! cluster, so that keys and values stay the bytes that they are.
+//! `caucus import etcd`: reads the source page by page at one revision, and writes through the cluster's etcd API, so
+//! that keys and values are preserved byte for byte.
 //!
 //! ```text
-//!   source ── Range at R, from where the state says ──▶ page ── Puts, N at a time ──▶ cluster
-//!                              ▲                                    │ all done
-//!                              └───────── state, in its file ◀──────┘
+//!   source ── Range at R, from the saved position ──▶ page ── Puts, N at a time ──▶ cluster
+//!                              ▲                                  │ page complete
+//!                              └───────── state file ◀────────────┘
 //! ```
 //!
-//! A put that is sent again sets the same value, so a copy that was cut off is taken up at the page that
-//! wasn't finished.
+//! A repeated put sets the same value, so an interrupted import resumes at the unfinished page.
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -32,21 +31,21 @@ use super::snapshot;
 use super::state::State;
 use super::store::{Refused, Store, put_request};
 
-/// Keys of a page. Larger ones are read in no less time, and what is done again after a cut grows.
+/// The number of keys per page. Larger pages are not faster to read, and increase the work that is repeated after an
+/// interruption.
 const PAGE_KEYS: i64 = 500;
-/// Between two lines where nobody sees the bar.
+/// The interval between progress lines when standard error is not a terminal.
 const LINE_EVERY: Duration = Duration::from_secs(5);
 
 /// Options of `caucus import etcd`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Leases aren't copied: keys that have one are copied without it and counted, or left out.
-
-Example:
-  caucus import etcd --from http://10.0.0.1:2379 --prefix /registry/ --resume copy.state
-  caucus import etcd --snapshot backup.db")]
+#[command(
+    after_help = "Leases are not copied: leased keys are copied without their lease and counted, or skipped with \
+ --skip-leased.\n\nExample:\n  caucus import etcd --from http://10.0.0.1:2379 --prefix /registry/ \
+ --resume copy.state\n  caucus import etcd --snapshot backup.db"
+)]
 pub struct Args {
-    /// Members of the etcd to copy from.
+    /// The URLs of the source's etcd members.
     #[arg(
         long,
         required_unless_present = "snapshot",
@@ -55,36 +54,37 @@ pub struct Args {
     )]
     from: Vec<String>,
 
-    /// Instead of a living etcd, a file of `etcdctl snapshot save`, or the `db` of a member that is stopped. With leases; revisions
-    /// go on above those of the file, so the cluster must be empty, or have no keys with --prefix.
+    /// A file to import instead of a running etcd: the output of `etcdctl snapshot save`, or the `db` of a stopped
+    /// member. Leases are included. Revisions continue above those of the file, so the cluster must be empty, or have
+    /// no keys with --prefix.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["from", "resume", "skip_leased", "follow_compaction"])]
     snapshot: Option<PathBuf>,
 
     #[command(flatten)]
     from_tls: SourceTls,
 
-    /// Only keys that begin so.
+    /// The prefix of the keys to copy.
     #[arg(long, default_value = "")]
     prefix: String,
 
-    /// File that says how far the copy has got; another start with it goes on there.
+    /// A file that records the progress. Another run with the same file resumes the import.
     #[arg(long, value_name = "FILE")]
     resume: Option<PathBuf>,
 
-    /// Puts under way at a time.
+    /// The maximum number of concurrent puts.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=1024))]
     parallel: u16,
 
-    /// Give up when a key could not be written for so long, in seconds.
+    /// The time for which the write of a key is retried, in seconds.
     #[arg(long, default_value_t = 60, value_name = "SECONDS")]
     patience: u64,
 
-    /// Leave out keys that have a lease.
+    /// Skip keys that have a lease.
     #[arg(long)]
     skip_leased: bool,
 
-    /// If the source compacts the revision of the copy, go on at a newer one; the copy is then of no
-    /// single moment.
+    /// Continue at a newer revision if the source compacts the revision being copied. The copy is then not a consistent
+    /// snapshot.
     #[arg(long)]
     follow_compaction: bool,
 
@@ -92,26 +92,26 @@ pub struct Args {
     #[arg(long)]
     dry_run: bool,
 
-    /// No progress on standard error.
+    /// Do not print progress to standard error.
     #[arg(short, long)]
     quiet: bool,
 
     #[command(flatten)]
     cluster: Cluster,
 
-    /// Form of the summary.
+    /// The output format of the summary.
     #[arg(short, long, value_enum, default_value = "table")]
     output: Form,
 }
 
-/// Files for a source that speaks TLS.
+/// The certificate and key files for a source that uses TLS.
 #[derive(Debug, clap::Args)]
 struct SourceTls {
-    /// For https in --from: the authorities that may have signed its certificates [default: those that this machine trusts].
+    /// For https in --from: the CA certificates that verify the source [default: the system's trust store].
     #[arg(long, value_name = "FILE")]
     from_cacert: Option<PathBuf>,
 
-    /// For https in --from: the certificate to show, if it wants one.
+    /// For https in --from: the client certificate for mutual TLS.
     #[arg(long, value_name = "FILE", requires = "from_key")]
     from_cert: Option<PathBuf>,
 
@@ -126,7 +126,7 @@ impl SourceTls {
     }
 }
 
-/// Copies; an error if a key could not be.
+/// Runs the import. Fails if any key could not be copied.
 pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     if let Some(file) = &args.snapshot {
         let wanted = snapshot::Wanted {
@@ -163,7 +163,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     }
     let total = match state.after {
         None => first.count,
-        // What it said at its beginning, if that can still be read.
+        // Use the count at the import's original revision, if that revision is still readable.
         Some(_) => {
             let counted = source.range(&count(&args.prefix, state.revision)).await;
             counted.map_or(first.count, |counted| counted.count)
@@ -182,7 +182,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     copy.end().await
 }
 
-/// Reads the keys that are left to copy, and fails on the first one that the cluster would refuse for its size.
+/// Reads the keys that remain to be copied, and fails on the first one that the cluster would reject for its size.
 async fn check_limits(args: &Args, source: &Store, mut state: State) -> Result<(), Fatal> {
     loop {
         let page = RangeRequest {
@@ -273,13 +273,13 @@ impl Copy {
         }
     }
 
-    /// The revision of the copy is gone from the source.
+    /// Handles a compaction of the import's revision at the source.
     async fn follow(&mut self) -> Result<(), Fatal> {
         let gone = self.state.revision;
         if !self.args.follow_compaction {
             return Err(Fatal::failed(format!(
-                "the source has compacted revision {gone}, of which {} keys are copied: begin anew, or \
-                 go on at a newer one with --follow-compaction",
+                "the source has compacted revision {gone} after {} keys were copied: restart the \
+                 import, or continue at a newer revision with --follow-compaction",
                 self.state.copied
             )));
         }
@@ -288,7 +288,7 @@ impl Copy {
         self.state.revision = now.header.unwrap_or_default().revision;
         let newer = self.state.revision;
         self.progress.say(&format!(
-            "revision {gone} is compacted, going on at {newer}"
+            "revision {gone} is compacted; continuing at {newer}"
         ));
         Ok(())
     }
@@ -345,7 +345,7 @@ impl Copy {
         }))?;
         if self.state.leased > 0 && !self.args.quiet {
             let done = match self.args.skip_leased {
-                true => "were left out",
+                true => "were skipped",
                 false => "were copied without it",
             };
             eprintln!("{} keys with a lease {done}", self.state.leased);
@@ -358,7 +358,7 @@ impl Copy {
         }
         if u64::try_from(there).unwrap_or(0) < self.state.copied {
             return Err(Fatal::failed(format!(
-                "{} keys were copied, and {there} are there: somebody deletes them",
+                "{} keys were copied, but only {there} exist: another client is deleting them",
                 self.state.copied
             )));
         }
@@ -366,7 +366,7 @@ impl Copy {
     }
 }
 
-/// Progress for the eye: a bar on a terminal, else a line now and then.
+/// The progress display: a bar on a terminal, and periodic lines otherwise.
 struct Progress {
     bar: ProgressBar,
     total: u64,
@@ -383,7 +383,7 @@ impl Progress {
             false => ProgressBar::new(total),
         };
         let template = "{bar:40} {pos}/{len} keys {per_sec} {eta}";
-        let style = ProgressStyle::with_template(template).expect("a fixed template");
+        let style = ProgressStyle::with_template(template).expect("the template is valid");
         Progress {
             bar: bar.with_style(style),
             total,

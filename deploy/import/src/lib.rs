@@ -1,4 +1,4 @@
-//! `caucus import`: the data of another store, while that one goes on.
+//! `caucus import`: copies the data of another store while that store keeps running.
 #![allow(
     clippy::disallowed_methods,
     reason = "an import uses the real clock and runs its own tasks"
@@ -16,13 +16,13 @@ use caucus_cli::run::on_one_core;
 /// Copy the data of another store into a cluster.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Copy the keys of an etcd, as they are at one revision.
+    /// Copy the keys of an etcd cluster at one revision.
     Etcd(etcd::Args),
-    /// Copy the nodes of a living ZooKeeper, until nothing is new.
+    /// Copy the znodes of a running ZooKeeper, repeating until no changes remain.
     Zookeeper(zookeeper::Args),
 }
 
-/// Does it.
+/// Runs `caucus import`.
 pub fn run(command: Command) -> Result<(), Fatal> {
     match command {
         Command::Etcd(args) => on_one_core(etcd::run(args)),
@@ -30,7 +30,7 @@ pub fn run(command: Command) -> Result<(), Fatal> {
     }
 }
 
-/// Warns that the users of an etcd are not imported.
+/// Warns that etcd's users are not imported.
 fn warn_of_users(users: usize) {
     if users > 0 {
         eprintln!(

@@ -1,4 +1,4 @@
-//! `caucus import etcd --snapshot`: a file of etcd, put into a cluster as a backup is.
+//! `caucus import etcd --snapshot`: restores an etcd database file into a cluster, in the same way as a backup.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -17,7 +17,7 @@ use caucus_etcd::mvccpb::KeyValue;
 use prost::Message as _;
 use serde_json::Value;
 
-/// Entries that are handed on together.
+/// The number of entries in one batch.
 const TOGETHER: usize = 1000;
 /// Formats in which snapshots are often stored: the offset of the magic number, the number, and the name.
 const ARCHIVES: [(usize, &[u8], &str); 6] = [
@@ -29,16 +29,16 @@ const ARCHIVES: [(usize, &[u8], &str); 6] = [
     (257, b"ustar", "tar"),
 ];
 
-/// What is to be copied.
+/// The options of a snapshot import.
 pub(super) struct Wanted<'a> {
     pub(super) file: &'a Path,
-    /// Only keys that begin so.
+    /// The prefix of the keys to import.
     pub(super) prefix: &'a str,
-    /// Check the file and the target, and write nothing.
+    /// Whether to only check the file and the target, and write nothing.
     pub(super) dry_run: bool,
 }
 
-/// Copies; what was done.
+/// Imports the snapshot and returns a summary.
 pub(super) async fn run(wanted: Wanted<'_>, cluster: &Cluster) -> Result<Value, Fatal> {
     let named =
         |why: &dyn std::fmt::Display| Fatal::setup(format!("{}: {why}", wanted.file.display()));
@@ -101,7 +101,7 @@ fn open(path: &Path) -> Result<Database, String> {
     Database::open(file).map_err(|error| error.to_string())
 }
 
-/// A file that `etcdctl` has saved ends with a checksum; the file of a member doesn't.
+/// Verifies the trailing checksum of a file from `etcdctl`. A member's database file has no checksum.
 fn check(file: &mut File) -> Result<(), String> {
     let failed = |error: std::io::Error| error.to_string();
     let length = file.metadata().map_err(failed)?.len();
@@ -125,11 +125,11 @@ fn check(file: &mut File) -> Result<(), String> {
     file.seek(SeekFrom::Start(0)).map_err(failed)?;
     match sum.finish().as_ref() == said {
         true => Ok(()),
-        false => Err("it is damaged: its checksum is another one".to_owned()),
+        false => Err("the file is corrupt: checksum mismatch".to_owned()),
     }
 }
 
-/// Leases, and then changes in the order of their revisions.
+/// Returns the leases, followed by the changes in revision order.
 fn of(
     database: &Database,
 ) -> Result<impl Iterator<Item = Result<(u64, Entry), Broken>> + '_, Broken> {
@@ -154,7 +154,7 @@ fn changes(keys: Pairs<'_>) -> impl Iterator<Item = Result<(u64, Entry), Broken>
         let revision = at.first_chunk().map(|main| u64::from_be_bytes(*main));
         let revision = revision.ok_or(Broken::NoDatabase)?;
         if value.is_empty() {
-            // Where revisions were made to go on.
+            // An empty value is a placeholder that only advances the revision.
             return Ok(None);
         }
         let pair = KeyValue::decode(&value[..]).map_err(|_| Broken::NoDatabase)?;

@@ -1,4 +1,4 @@
-//! The state of a copy, in a file, so that another start goes on there.
+//! The state file of an import, from which another run can resume.
 
 use std::path::Path;
 
@@ -7,26 +7,26 @@ use base64::engine::general_purpose::STANDARD;
 use caucus_cli::fatal::Fatal;
 use serde::{Deserialize, Serialize};
 
-/// The state of a copy.
+/// The progress of an import.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct State {
-    /// The source's cluster.
+    /// The ID of the source cluster.
     pub(super) cluster: u64,
     /// The prefix of the keys, in base64.
     pub(super) prefix: String,
-    /// As of which revision of the source.
+    /// The source revision that is being copied.
     pub(super) revision: i64,
-    /// The last key that is done, in base64; none before the first page is.
+    /// The last copied key, in base64; `None` until the first page is complete.
     pub(super) after: Option<String>,
-    /// Keys done.
+    /// The number of copied keys.
     pub(super) copied: u64,
-    /// Of these, keys that had a lease.
+    /// The number of keys that had a lease.
     pub(super) leased: u64,
 }
 
 impl State {
-    /// A copy that hasn't begun.
+    /// Creates the state of an import that has not started.
     pub(super) fn new(cluster: u64, prefix: &[u8], revision: i64) -> State {
         State {
             cluster,
@@ -38,7 +38,7 @@ impl State {
         }
     }
 
-    /// The key at which the next page begins.
+    /// Returns the first key of the next page.
     pub(super) fn next_key(&self, prefix: &[u8]) -> Vec<u8> {
         let after = self
             .after
@@ -49,20 +49,20 @@ impl State {
                 key.push(0);
                 key
             }
-            // A range can't begin with no key.
+            // A range cannot start with an empty key.
             None if prefix.is_empty() => vec![0],
             None => prefix.to_vec(),
         }
     }
 
-    /// A page is done.
+    /// Records a completed page.
     pub(super) fn advance(&mut self, last: &[u8], copied: u64, leased: u64) {
         self.after = Some(STANDARD.encode(last));
         self.copied += copied;
         self.leased += leased;
     }
 
-    /// Takes up what a file says, if there is one; it must be of the same copy.
+    /// Loads the state file if it exists. The file must belong to the same source and prefix.
     pub(super) fn resume(path: &Path, new: State) -> Result<State, Fatal> {
         let name = path.display();
         let text = match std::fs::read(path) {
@@ -70,17 +70,18 @@ impl State {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(new),
             Err(error) => return Err(Fatal::setup(format!("{name}: {error}"))),
         };
-        let state: State = serde_json::from_slice(&text)
-            .map_err(|error| Fatal::setup(format!("{name} is no state of an import: {error}")))?;
+        let state: State = serde_json::from_slice(&text).map_err(|error| {
+            Fatal::setup(format!("{name} is not an import state file: {error}"))
+        })?;
         if (state.cluster, &state.prefix) != (new.cluster, &new.prefix) {
             return Err(Fatal::setup(format!(
-                "{name} is of another source or another prefix; name another file to begin anew"
+                "{name} belongs to another source or another prefix; use a different file to start a new import"
             )));
         }
         Ok(state)
     }
 
-    /// Writes it, wholly or not at all.
+    /// Writes the state file atomically.
     pub(super) fn save(&self, path: &Path) -> Result<(), Fatal> {
         let cannot = |error: std::io::Error| Fatal::failed(format!("{}: {error}", path.display()));
         let text = serde_json::to_vec(self).map_err(Fatal::failed)?;
@@ -96,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_is_taken_up_where_it_stood() {
+    fn import_resumes_from_the_saved_state() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state");
         let new = State::new(7, b"/a/", 40);

@@ -1,4 +1,4 @@
-//! A store that speaks etcd's protocol, plain or through TLS, by all the addresses that are known of it.
+//! A client for a store with etcd's API, in plaintext or over TLS, with failover between its addresses.
 
 use std::error::Error as _;
 use std::io;
@@ -22,43 +22,45 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
-/// As large as etcd's own client takes.
+/// The maximum response size, which matches that of etcd's own client.
 const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
 const USERS_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// A key that was not written.
+/// A key that could not be written.
 pub(super) struct Refused {
     pub(super) key: Vec<u8>,
     pub(super) status: Status,
-    /// It never will be.
+    /// Whether the error is permanent.
     pub(super) is_final: bool,
 }
 
-/// One store.
+/// A client of one store.
 pub(super) struct Store {
     urls: Vec<String>,
     channels: Vec<Channel>,
-    /// The header that signs in to Caucus.
+    /// The `authorization` header for Caucus.
     authorization: Option<AsciiMetadataValue>,
-    /// The one in use.
+    /// The index of the channel in use.
     at: AtomicUsize,
 }
 
 impl Store {
-    /// Nothing is connected yet. `files`: for addresses with `https://`.
+    /// Creates a client that connects lazily. `files` apply to `https://` addresses.
     pub(super) fn new(urls: &[String], files: ClientFiles) -> Result<Store, Fatal> {
         let urls = listed(urls);
         if urls.is_empty() {
-            return Err(Fatal::setup("no address is given; one is http://HOST:PORT"));
+            return Err(Fatal::setup(
+                "no address is specified; expected http://HOST:PORT",
+            ));
         }
         if urls.iter().any(|url| url.contains('@')) {
             return Err(Fatal::setup(
                 "--from: credentials in a URL are not supported; use a client certificate or --snapshot",
             ));
         }
-        // Read only where they are wanted: a machine may trust nobody.
+        // Load the TLS files only if needed, because the machine may have no trust store.
         let tls = match urls.iter().any(|url| url.starts_with("https://")) {
             true => {
                 let opened = Connector::open(files, vec![b"h2".to_vec()]);
@@ -84,7 +86,7 @@ impl Store {
         })
     }
 
-    /// The cluster that receives the keys, with the user's credentials.
+    /// Creates a client for the target cluster, with the user's credentials.
     pub(super) fn target(cluster: &Cluster) -> Result<Store, Fatal> {
         let endpoints = cluster.connect()?;
         let urls = (0..endpoints.len()).map(|index| endpoints.base(index).to_owned());
@@ -122,9 +124,9 @@ impl Store {
         }
     }
 
-    /// Asks each address until one answers.
+    /// Sends a range request, and tries each address until one responds.
     pub(super) async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Status> {
-        let mut last = Status::unavailable("there is no address");
+        let mut last = Status::unavailable("no address is available");
         for _ in 0..self.channels.len() {
             let at = self.at.load(Ordering::Relaxed);
             let mut client = self.client(at);
@@ -161,14 +163,14 @@ impl Store {
         }
     }
 
-    /// The next one is tried, unless somebody has gone on already.
+    /// Fails over to the next address, unless another request has already done so.
     fn leave(&self, at: usize) {
         let _ = self
             .at
             .compare_exchange(at, at + 1, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    /// Why it didn't answer.
+    /// Converts a failed request's status into a fatal error.
     pub(super) fn failure(&self, status: &Status) -> Fatal {
         let urls = self.urls.join(", ");
         let why = match status.source() {
@@ -179,7 +181,7 @@ impl Store {
     }
 }
 
-/// The request that copies a key.
+/// Builds the request that copies a key.
 pub(super) fn put_request(pair: &KeyValue) -> PutRequest {
     PutRequest {
         key: pair.key.clone(),
@@ -188,7 +190,7 @@ pub(super) fn put_request(pair: &KeyValue) -> PutRequest {
     }
 }
 
-/// Whether the same request may succeed later, or elsewhere.
+/// Whether the error is retryable, later or at another address.
 fn may_pass(status: &Status) -> bool {
     matches!(
         status.code(),
@@ -196,7 +198,7 @@ fn may_pass(status: &Status) -> bool {
     )
 }
 
-/// Opens connections, through TLS if there are files for that.
+/// Opens connections, over TLS if a connector is set.
 #[derive(Clone)]
 struct Dialer(Option<Arc<Connector>>);
 

@@ -1,12 +1,12 @@
-//! `caucus import zookeeper`: the nodes of a living ensemble, as a client reads them.
+//! `caucus import zookeeper`: copies the znodes of a running ensemble through the client protocol.
 //!
 //! ```text
-//!   source ── data, ACL, children of each node ──▶ pass ── what has changed since the last one ──▶ cluster
-//!                                                   ▲ │ until nothing has
-//!                                                   ╰─┴── seen: path and versions, in its file
+//!   source ── data, ACL, children of each znode ──▶ pass ── changes since the last pass ──▶ cluster
+//!                                                    ▲ │ until there are none
+//!                                                    ╰─┴── state file: paths and versions
 //! ```
 //!
-//! A pass that was cut off is begun again, and writes only what the file doesn't have.
+//! An interrupted pass is restarted, and writes only the znodes that the state file does not list as copied.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::io::Write as _;
@@ -27,30 +27,29 @@ use caucus_zookeeper::{Acl, Answer, Auth, Code, Path, Read, Request, Stat};
 use serde_json::json;
 
 const SESSION_MS: i32 = 30_000;
-/// Nodes that are asked for at the same time.
+/// The number of znodes whose reads are pipelined.
 const TOGETHER: usize = 64;
-/// Bytes that are written together.
+/// The size at which a write batch is sent.
 const BODY_BYTES: usize = 1 << 20;
-/// Between two passes over a source that goes on.
+/// The delay between passes over a source that is still changing.
 const PAUSE: Duration = Duration::from_secs(1);
-/// A source that goes on changing is left after so many passes.
+/// The maximum number of passes over a source that keeps changing.
 const PASSES_MAX: u32 = 20;
 
 /// Options of `caucus import zookeeper`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Nodes keep their data, ACLs, versions and times, and sequential names go on where they were. Nodes that go with a session are
-left out. It passes over the source until nothing has changed; stop the programs that write there, let it end, and start them
-with the new address.
-
-Example:
-  caucus import zookeeper --from 10.0.0.1:2181 --resume copy.state")]
+#[command(
+    after_help = "Znodes keep their data, ACLs, versions and timestamps, and sequence numbers continue. Ephemeral znodes \
+ are skipped.\nThe import repeats until a pass finds no changes. To migrate, stop the programs that \
+ write to the source, let the import\nfinish, and restart the programs with the new \
+ address.\n\nExample:\n  caucus import zookeeper --from 10.0.0.1:2181 --resume copy.state"
+)]
 pub struct Args {
-    /// Servers of the ensemble to copy from.
+    /// The servers of the source ensemble.
     #[arg(long, required = true, value_delimiter = ',', value_name = "HOST:PORT")]
     from: Vec<String>,
 
-    /// Who to be there: `addauth digest` of somebody who may read all nodes and their ACLs.
+    /// The `addauth digest` credentials of a source user with permission to read all znodes and their ACLs.
     #[arg(
         long,
         value_name = "USER:PASSWORD",
@@ -59,31 +58,31 @@ pub struct Args {
     )]
     auth: Option<String>,
 
-    /// The tree to copy into, as `zookeeper.tree` names it.
+    /// The target tree, as named by `zookeeper.tree`.
     #[arg(long, default_value = "main", value_name = "NAME")]
     into: String,
 
-    /// File that says what is copied; another start with it goes on there.
+    /// A file that records the progress. Another run with the same file resumes the import.
     #[arg(long, value_name = "FILE")]
     resume: Option<PathBuf>,
 
-    /// Give up when the source or the cluster hasn't answered for so long, in seconds.
+    /// The time for which an unresponsive source or cluster is retried, in seconds.
     #[arg(long, default_value_t = 60, value_name = "SECONDS")]
     patience: u64,
 
-    /// No progress on standard error.
+    /// Do not print progress to standard error.
     #[arg(short, long)]
     quiet: bool,
 
     #[command(flatten)]
     cluster: Cluster,
 
-    /// Form of the summary.
+    /// The output format of the summary.
     #[arg(short, long, value_enum, default_value = "table")]
     output: Form,
 }
 
-/// What is known of a node that was copied: its last changes, the versions of its ACL and children, and how many children are kept.
+/// The versions of a copied znode: its `mzxid`, its ACL version, its child version and the number of copied children.
 type Seen = [i64; 4];
 
 struct Copy {
@@ -92,12 +91,12 @@ struct Copy {
     root: Bytes,
     seen: BTreeMap<String, Seen>,
     body: BytesMut,
-    /// Paths whose entries are in the body.
+    /// The paths whose entries are in `body`.
     pending: Vec<(String, Option<Seen>)>,
     ephemeral: usize,
 }
 
-/// A node of the source.
+/// A znode of the source.
 struct Node {
     data: Option<Bytes>,
     acl: Vec<Acl>,
@@ -105,21 +104,21 @@ struct Node {
     stat: Stat,
 }
 
-/// What one pass has done.
+/// The result of one pass.
 #[derive(Default)]
 struct Pass {
     nodes: usize,
     changed: usize,
 }
 
-/// Copies until nothing is new.
+/// Runs passes until one finds no changes.
 pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     let seen = known(&args)?;
     let endpoints = args.cluster.connect()?;
     let root = znode::root(&args.into);
     let mut source = open(&args).await?;
     if seen.is_empty() {
-        // Programs take the revisions of nodes for numbers that rise.
+        // Clients expect the zxids of znodes to keep increasing.
         let newest = u64::try_from(newest(&mut source).await.map_err(Fatal::failed)?).unwrap_or(0);
         begin(&endpoints, Some(newest), &String::from_utf8_lossy(&root)).await?;
     }
@@ -140,7 +139,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
                 passes += 1;
                 changed += pass.changed;
                 copy.say(&format!(
-                    "{} nodes, {} of them new or changed",
+                    "{} znodes, {} of them new or changed",
                     pass.nodes, pass.changed
                 ));
                 if pass.changed == 0 || passes >= PASSES_MAX {
@@ -150,7 +149,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
                 tokio::time::sleep(PAUSE).await;
             }
             Err(Trouble::Source(error)) if last.elapsed().as_secs() < copy.args.patience => {
-                copy.say(&format!("{error}; it goes on at another server"));
+                copy.say(&format!("{error}; trying another server"));
                 source = open(&copy.args).await?;
             }
             Err(Trouble::Source(error)) => return Err(Fatal::failed(error)),
@@ -167,13 +166,13 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     match pass.changed {
         0 => Ok(()),
         _ => Err(Fatal::failed(
-            "the source goes on changing: stop who writes there, and start this again with --resume",
+            "the source keeps changing: stop its writers, and run the import again with --resume",
         )),
     }
 }
 
 enum Trouble {
-    /// It may go on.
+    /// A retryable error from the source.
     Source(String),
     Fatal(Fatal),
 }
@@ -184,7 +183,7 @@ impl From<std::io::Error> for Trouble {
     }
 }
 
-/// What an earlier start has copied.
+/// Loads the znodes that an earlier run has copied.
 fn known(args: &Args) -> Result<BTreeMap<String, Seen>, Fatal> {
     let Some(file) = args.resume.as_ref().filter(|file| file.exists()) else {
         return Ok(BTreeMap::new());
@@ -192,13 +191,13 @@ fn known(args: &Args) -> Result<BTreeMap<String, Seen>, Fatal> {
     let bad = |why: &str| Fatal::setup(format!("{}: {why}", file.display()));
     let text = std::fs::read_to_string(file).map_err(|error| bad(&error.to_string()))?;
     let mut seen = BTreeMap::new();
-    // The last line may be cut.
+    // The last line may be truncated.
     for line in text
         .split_inclusive('\n')
         .filter(|line| line.ends_with('\n'))
     {
         let entry = serde_json::from_str::<(String, Option<Seen>)>(line.trim_end());
-        match entry.map_err(|_| bad("it isn't the state of a copy"))? {
+        match entry.map_err(|_| bad("not an import state file"))? {
             (path, Some(known)) => _ = seen.insert(path, known),
             (path, None) => _ = seen.remove(&path),
         }
@@ -231,7 +230,7 @@ async fn open(args: &Args) -> Result<Client, Fatal> {
     Err(Fatal::failed(why))
 }
 
-/// The newest revision of the source.
+/// Returns the latest zxid of the source.
 async fn newest(source: &mut Client) -> std::io::Result<i64> {
     let path = "/".to_owned();
     Ok(source.call(Request::Sync(Path { path })).await?.zxid)
@@ -244,13 +243,13 @@ impl Copy {
         }
     }
 
-    /// Goes through all nodes, those above before those below.
+    /// Traverses all znodes breadth-first, and copies the changes.
     async fn pass(&mut self, source: &mut Client) -> Result<Pass, Trouble> {
         self.ephemeral = 0;
         let mut pass = Pass::default();
         let mut queue = VecDeque::from(["/".to_owned()]);
         let mut there = HashMap::new();
-        // What is known of children is written when it is known which of them stay.
+        // Child counts are written only after it is known which children are copied.
         let mut parents: Vec<(String, Node)> = Vec::new();
         while !queue.is_empty() {
             let some: Vec<String> = queue.drain(..queue.len().min(TOGETHER)).collect();
@@ -301,11 +300,12 @@ impl Copy {
 
     async fn put(&mut self, path: &str, node: &Node, now: Seen) -> Result<(), Trouble> {
         let acl = acl(&node.acl).ok_or_else(|| {
-            let why =
-                format!("{path}: its ACL is hidden: give --auth of somebody who may administer it");
+            let why = format!(
+                "{path}: its ACL is hidden: use --auth with a user who has admin permission on it"
+            );
             Trouble::Fatal(Fatal::failed(why))
         })?;
-        // Clients would go to the servers that stand there.
+        // This znode lists the source's servers, and clients would connect to them.
         let data = node.data.clone().filter(|_| path != "/zookeeper/config");
         let stat = &node.stat;
         let ms = |time: i64| u64::try_from(time).unwrap_or(0);
@@ -327,7 +327,7 @@ impl Copy {
             ..Record::default()
         };
         self.add(znode::key(&self.root, path.as_bytes()), Some(record));
-        // ZooKeeper counts who came, and tells who came and went.
+        // ZooKeeper stores the number of created children, but reports creations plus deletions as `cversion`.
         let created = (stat.cversion.wrapping_add(stat.children) / 2).cast_unsigned();
         let directory = (created > 0 || now[3] > 0).then(|| Record {
             version: 1,
@@ -369,7 +369,7 @@ impl Copy {
         }
     }
 
-    /// Writes what has gathered, and then that it is written.
+    /// Writes the buffered entries, and then records them in the state file.
     async fn flush(&mut self) -> Result<(), Trouble> {
         if self.body.is_empty() {
             return Ok(());
@@ -403,7 +403,7 @@ impl Copy {
     }
 }
 
-/// Reads nodes; those that are gone meanwhile are left out.
+/// Reads znodes, and skips those that have been deleted in the meantime.
 async fn read(source: &mut Client, paths: Vec<String>) -> Result<Vec<(String, Node)>, Trouble> {
     for path in &paths {
         let read = || Read {
@@ -438,7 +438,9 @@ async fn read(source: &mut Client, paths: Vec<String>) -> Result<Vec<(String, No
             (Err(Code::NoNode), ..) | (_, Err(Code::NoNode), _) => {}
             (_, _, reply) if reply.answer == Err(Code::NoNode) => {}
             _ => {
-                let why = format!("{path} can't be read: give --auth of somebody who may");
+                let why = format!(
+                    "{path} cannot be read: use --auth with a user who has read permission on it"
+                );
                 return Err(Trouble::Fatal(Fatal::failed(why)));
             }
         }
@@ -446,7 +448,7 @@ async fn read(source: &mut Client, paths: Vec<String>) -> Result<Vec<(String, No
     Ok(nodes)
 }
 
-/// An ACL as it is kept; `None`: somebody else's digests are hidden in it.
+/// Converts an ACL to its stored form. Returns `None` if the source has masked its digests.
 fn acl(acl: &[Acl]) -> Option<Vec<ZnodeAcl>> {
     if acl
         .iter()

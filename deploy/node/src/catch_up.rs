@@ -1,4 +1,4 @@
-//! The end of a node's start: every voter on it has caught up with its leader.
+//! The last phase of a node's startup: waiting until every local voter has caught up with its leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use caucus_raft::Host;
 use caucus_ring::{ClusterMap, Group, NodeId};
 use tokio::sync::watch;
 
-/// The interval between checks starts short, because most starts are, and grows up to the maximum.
+/// The initial interval between checks. It is short because most startups are, and it grows up to the maximum.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(20);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
@@ -53,8 +53,9 @@ impl CatchUp {
             return false;
         };
         let groups = || map.groups().iter().chain([map.placement()]);
-        // A node that took over the address of a lost one stands in for it: the groups lack a voter until it is replaced. An
-        // empty node counts as the successor before the placement leader has recorded the replacement.
+        // A node that took over the address of a lost node is its successor: the groups lack a voter until the lost
+        // node is replaced. An empty node counts as the successor even before the placement leader has recorded the
+        // replacement.
         let is_empty = groups().all(|group| group.replica_on(this.id).is_none());
         let is_predecessor = |id: NodeId| {
             let node = map.node(id).filter(|n| n.peer_address == this.peer_address);

@@ -1,10 +1,10 @@
-//! Addresses of nodes: as configured, and as the last cluster map had them that was seen here.
+//! The peer addresses of nodes, from the configuration and from the last cluster map that this node received.
 //!
-//! They are kept in the engine, for the nodes that the configuration names may all have left since. Nothing else of a map is:
-//! who goes by an old one would bring back what is gone.
+//! The addresses are persisted in the engine, because all nodes in the configuration may have left the cluster. The
+//! rest of the map is not persisted: acting on a stale map could resurrect what has been removed.
 //!
-//! A node that has moved announces its address in its registration request. The announcement overrides the map while the link
-//! that carried it is open, because the map cannot change before the placement group has a quorum again.
+//! A node that has moved announces its address in its registration request. The announcement overrides the map while
+//! the link that carried it is open, because the map cannot change before the placement group has a quorum again.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Settings;
 
-/// `record` of [`keys::node`]: [`KnownNodes`]. For ever.
+/// The `record` of [`keys::node`] that stores [`KnownNodes`]. This value is persisted and must never change.
 const KNOWN_NODES: u8 = 2;
 
 #[derive(Clone, PartialEq, Message)]
@@ -35,7 +35,7 @@ struct KnownNode {
     node: u32,
     #[prost(string, tag = "2")]
     peer_addr: String,
-    /// It has a replica of the placement group.
+    /// Whether the node has a replica of the placement group.
     #[prost(bool, tag = "3")]
     has_placement: bool,
 }
@@ -58,19 +58,19 @@ pub(crate) struct AddressBook {
     addresses: ArcSwap<HashMap<u32, String>>,
     /// At most one for each node in `addresses`.
     announcements: ArcSwap<HashMap<u32, Announcement>>,
-    /// This node and its configured address, if its number is known.
+    /// This node's ID and configured address, if the ID is known.
     own: Option<(u32, String)>,
     engine: Arc<dyn Engine>,
-    /// As it is in the engine.
+    /// A copy of the record in the engine.
     known: std::sync::Mutex<KnownNodes>,
 }
 
 impl AddressBook {
-    /// The first members of the placement group, and what is kept.
+    /// Loads the addresses of the initial placement members and the persisted addresses.
     pub(crate) fn open(settings: &Settings, engine: Arc<dyn Engine>) -> Result<AddressBook, Error> {
         let known = match engine.get(Space::State, &keys::node(KNOWN_NODES))? {
             Some(stored) => KnownNodes::decode(stored).map_err(|error| Error::Corruption {
-                context: format!("the known nodes: {error}"),
+                context: format!("cannot decode the stored node addresses: {error}"),
             })?,
             None => KnownNodes::default(),
         };
@@ -93,7 +93,7 @@ impl AddressBook {
 
     /// The current addresses of the nodes that held the placement group in the last map.
     pub(crate) fn placement(&self) -> Vec<String> {
-        let known = self.known.lock().expect("no panic under this lock");
+        let known = self.known.lock().expect("the mutex is not poisoned");
         let members = known.nodes.iter().filter(|node| node.has_placement);
         let address = |member: &KnownNode| match &self.own {
             Some((node, peer_addr)) if *node == member.node => Some(peer_addr.clone()),
@@ -113,7 +113,7 @@ impl AddressBook {
                 node,
                 from = before,
                 to = peer_addr,
-                "a node has announced a new peer address"
+                "node announced a new peer address"
             );
         }
         let is_in_map = self.addresses.load().get(&node) == Some(&peer_addr);
@@ -132,7 +132,7 @@ impl AddressBook {
         has_changed
     }
 
-    /// Drops the announcements that the map has confirmed, so that later maps decide again.
+    /// Drops the announcements that the map has confirmed, so that later maps take precedence again.
     fn drop_confirmed(&self) {
         let addresses = self.addresses.load();
         self.announcements.rcu(|announcements| {
@@ -143,7 +143,7 @@ impl AddressBook {
         });
     }
 
-    /// Takes over what each new map says.
+    /// Updates and persists the addresses from each new cluster map.
     pub(crate) async fn follow(
         self: Arc<Self>,
         mut maps: watch::Receiver<Option<Arc<ClusterMap>>>,
@@ -159,7 +159,7 @@ impl AddressBook {
                 self.addresses.store(Arc::new(addresses));
                 self.drop_confirmed();
                 if let Err(error) = self.keep(&map) {
-                    tracing::warn!(%error, "the addresses of the nodes cannot be kept");
+                    tracing::warn!(%error, "failed to persist node addresses");
                 }
             }
             tokio::select! {
@@ -178,7 +178,7 @@ impl AddressBook {
         let now = KnownNodes {
             nodes: nodes.collect(),
         };
-        let mut known = self.known.lock().expect("no panic under this lock");
+        let mut known = self.known.lock().expect("the mutex is not poisoned");
         if *known != now {
             let mut batch = WriteBatch::new();
             batch.put(Space::State, keys::node(KNOWN_NODES), now.encode_to_vec());

@@ -1,4 +1,4 @@
-//! Frames of the peer port to the parts of the node.
+//! Dispatches frames from the peer port to the node's components.
 
 use std::sync::{Arc, OnceLock};
 
@@ -22,8 +22,8 @@ struct RegistrationRequest {
     register: Option<Register>,
 }
 
-/// Knows which part takes which service. Parts come as they start; until then their frames are not
-/// answered, and the askers ask again.
+/// Routes each frame to the component that handles its service. Components are added as they start; until then their
+/// requests are not served, and the senders retry.
 pub(crate) struct Dispatch {
     raft: Arc<Inbox>,
     peers: Arc<Peers>,
@@ -52,7 +52,10 @@ impl Dispatch {
     }
 
     pub(crate) fn set_shard(&self, shard: Arc<Server>) {
-        assert!(self.shard.set(shard).is_ok(), "the groups start once");
+        assert!(
+            self.shard.set(shard).is_ok(),
+            "the shard server is set only once"
+        );
     }
 }
 
@@ -64,7 +67,8 @@ impl Dispatch {
         let Some(register) = request.ok().and_then(|request| request.register) else {
             return;
         };
-        // A node that has lost its data directory does not know the cluster ID, and is no longer the node that it names.
+        // A node that has lost its data directory does not know the cluster ID, and is no longer the node that it
+        // claims to be.
         let is_member = link.hello().is_some_and(|hello| {
             !hello.cluster_id.is_empty() && hello.cluster_id == self.peers.cluster_id()
         });
@@ -74,23 +78,23 @@ impl Dispatch {
         }
     }
 
-    /// A node without a replica of the placement group knows where there are some: any node of a cluster
-    /// will do as the seed of one that joins.
+    /// Redirects a request to a node with a placement replica. Nodes without such a replica do this so that any node
+    /// can serve as the seed for a joining node.
     fn point_to_placement(&self, link: &Arc<Link>, question: &Frame) {
         let known = self.client.addrs();
-        // Another one for each question: one of them may be down.
+        // Rotate through the addresses, because one of the nodes may be down.
         let count = known.len().max(1) as u64;
         let named = known.get((question.id % count) as usize).cloned();
         let error = Error {
             code: Code::NotLeader.into(),
-            message: "no replica of the placement group is here".to_owned(),
+            message: "this node has no replica of the placement group".to_owned(),
             leader_addr: named.unwrap_or_default(),
         };
         let answer = Response {
             body: Some(PlacementResponseBody::Error(error)),
             ..Response::default()
         };
-        // An asker who is gone has closed the link itself.
+        // A send fails only if the requester has already closed the link.
         let _ = link.send_now(question.reply(answer.encode_to_vec().into()));
     }
 }
@@ -102,8 +106,8 @@ impl Handler for Dispatch {
 
     fn frame(&self, link: &Arc<Link>, frame: Frame) {
         match Service::from_number(frame.service) {
-            // A registered node proves that the placement group has committed entries, even if it does not hold the replica
-            // in question: it may have replaced that member at its address. The empty answer means "not blank".
+            // A registered node proves that the placement group has committed entries, even if it does not hold the
+            // requested replica: it may have replaced that member at its address. The empty response means "not blank".
             Some(Service::RaftBlank) if !self.peers.cluster_id().is_empty() => {
                 let _ = link.send_now(frame.reply(Bytes::new()));
             }
@@ -118,7 +122,7 @@ impl Handler for Dispatch {
             ) => self.raft.frame(link, frame),
             Some(Service::Shard) => match self.shard.get() {
                 Some(shard) => shard.frame(link, frame),
-                // The sender takes a closed link for what it is: a node that isn't there.
+                // The sender treats a closed link as an unavailable node.
                 None => link.close(),
             },
             Some(Service::Placement) => {
@@ -129,7 +133,10 @@ impl Handler for Dispatch {
                 }
             }
             Some(Service::Hello) | None => {
-                tracing::warn!(service = frame.service, "a frame of an unknown service");
+                tracing::warn!(
+                    service = frame.service,
+                    "received a frame for an unknown service"
+                );
                 link.close();
             }
         }

@@ -1,16 +1,16 @@
-//! A node, put together: its engine, its network and its clocks are passed in, so that the process of an
-//! operator and a simulation run the same one.
+//! Assembles a node. The engine, network and clocks are injected, so the production binary and the simulator run the
+//! same code.
 //!
 //! ```text
-//!  clients ───▶ Router ─▶ NodeLinks ─▶ (here) Shard, (elsewhere) peer port
+//!  clients ───▶ Router ─▶ NodeLinks ─▶ (local) Shard, (remote) peer port
 //!  peer port ─▶ Dispatch ─▶ raft Inbox | shard Server | Placement
-//!  Host: the replicas of all groups, one engine under them
+//!  Host: the replicas of all groups, on one shared engine
 //! ```
 //!
-//! Order at start: placement replica (if it has one and lost no other, see `registration`), registration, map, data
-//! groups, router. The end is the reverse.
+//! The startup order is: placement replica (if the node has one and has not lost an earlier one, see `registration`),
+//! registration, cluster map, data groups, router. Shutdown runs in reverse order.
 //!
-//! Deliberately absent: files, the client port, metrics and signals. They are the process's.
+//! Files, the client port, metrics and signals belong to the process and are not handled here.
 
 mod catch_up;
 mod directory;

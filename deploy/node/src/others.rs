@@ -1,4 +1,4 @@
-//! The way from this node's data groups to others: by a router in the same process.
+//! Requests from this node's data groups to other groups, through the router in the same process.
 
 use std::sync::Arc;
 
@@ -11,15 +11,15 @@ use caucus_shard::OtherGroups;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-/// Knows the router as long as the node serves: the router reaches local groups through the shard, and
-/// these others through this.
+/// Holds the router while the node is serving. The router reaches local groups through the shard, and local groups
+/// reach other groups through this handle.
 #[derive(Default)]
 pub(crate) struct Others {
     router: ArcSwapOption<Router>,
 }
 
 impl Others {
-    /// From now on the way is open; `None` closes it, so that neither holds the other for ever.
+    /// Sets the router. `None` clears it, which breaks the reference cycle between the router and the shard.
     pub(crate) fn set(&self, router: Option<Router>) {
         self.router.store(router.map(Arc::new));
     }

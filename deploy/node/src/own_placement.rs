@@ -1,8 +1,8 @@
-//! This node's replica of the placement group, as it comes and goes with the cluster map.
+//! The lifecycle of this node's placement replica, driven by the cluster map.
 //!
 //! ```text
-//!   map: this node has replica 14 ──▶ it starts, empty only if it is just joining
-//!   map without 9, which is here ──▶ is 9 a member? ─ no ─▶ it ends and is removed
+//!   the map assigns replica 14 to this node ──▶ start it; empty only if it is joining
+//!   the map lacks the local replica 9 ──▶ is 9 a member? ─ no ─▶ stop and remove it
 //! ```
 
 use std::sync::Arc;
@@ -24,12 +24,12 @@ use tokio_util::task::TaskTracker;
 use crate::{Error, Settings, Surroundings, placement};
 
 const GROUP: u32 = GroupId::PLACEMENT.0;
-/// After a replica could not be started, or nobody said whether it is a member.
+/// The retry delay after a replica failed to start or its membership could not be determined.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// For the question whether a replica is still a member.
+/// The timeout for checking whether a replica is still a member.
 const FIND_WITHIN: Duration = Duration::from_secs(2);
 
-/// The replica of the placement group on this node, if there is one now.
+/// The current placement replica on this node, if any.
 #[derive(Default)]
 pub(crate) struct OwnPlacement(ArcSwapOption<Placement>);
 
@@ -38,7 +38,7 @@ impl OwnPlacement {
         self.0.load()
     }
 
-    /// Lets the replica, whichever it is then, back what a client asks of the oracle.
+    /// Makes the current local replica back the client's requests to the oracle.
     pub(crate) fn back(self: &Arc<Self>, client: &PlacementClient) {
         let own = Arc::downgrade(self);
         client.back_by(move || own.upgrade()?.now().as_ref()?.backing());
@@ -49,7 +49,7 @@ impl OwnPlacement {
     }
 }
 
-/// Lets the replica come and go.
+/// Starts and removes the local placement replica.
 pub(crate) struct PlacementLife {
     pub(crate) node: NodeId,
     pub(crate) settings: Settings,
@@ -64,7 +64,7 @@ pub(crate) struct PlacementLife {
 }
 
 impl PlacementLife {
-    /// Runs until the shutdown.
+    /// Runs until shutdown.
     pub(crate) async fn run(self) {
         let shutdown = self.shutdown.clone();
         shutdown.run_until_cancelled(self.follow()).await;
@@ -72,7 +72,7 @@ impl PlacementLife {
 
     async fn follow(self) {
         let mut maps = self.maps.clone();
-        // One that runs already has been started with the node.
+        // A replica that is already running was started with the node.
         let mut end = self.shutdown.child_token();
         if let Some(own) = &*self.own.now() {
             self.drive(own, &end);
@@ -119,7 +119,7 @@ impl PlacementLife {
         }
     }
 
-    /// Lets a replica do its part while it is one.
+    /// Spawns the replica's background tasks, which run until `end` is cancelled.
     fn drive(&self, own: &Arc<Placement>, end: &CancellationToken) {
         let until = |task: futures::future::BoxFuture<'static, ()>| {
             let end = end.clone();
@@ -136,7 +136,8 @@ impl PlacementLife {
         until(Box::pin(changes));
     }
 
-    /// Removes a replica that the map has here no more, if the group says so too. `false`: that isn't settled.
+    /// Removes each local replica that the map no longer lists, once the group confirms that it is not a member.
+    /// Returns `false` if a retry is needed.
     async fn let_go(&self, map: &ClusterMap, end: &CancellationToken) -> bool {
         for replica in self.stored() {
             if !map.has_lost(GroupId::PLACEMENT, ReplicaId(replica)) {
@@ -157,16 +158,16 @@ impl PlacementLife {
                 own.end().await;
             }
             if let Err(error) = self.host.wipe(GROUP, replica).await {
-                tracing::error!(replica, %error, "a replica of the placement group that has left cannot be removed");
+                tracing::error!(replica, %error, "failed to delete the data of a removed placement replica");
                 return false;
             }
-            tracing::info!(replica, "a replica of the placement group has left");
+            tracing::info!(replica, "removed the local placement replica");
         }
         true
     }
 
-    /// Starts the replica that the map has here. `false`: it could not be.
-    /// `logged` is the last error, so that retries do not repeat it in the log.
+    /// Starts the replica that the map assigns to this node. Returns `false` if the start failed. `logged` is the last
+    /// error, so that retries do not repeat it in the log.
     async fn take_up(
         &self,
         map: &ClusterMap,
@@ -181,7 +182,7 @@ impl PlacementLife {
         }
         let change = map.under_way().replicas.get(&GroupId::PLACEMENT);
         let is_born = change.is_some_and(|change| change.joins == Some(replica));
-        // One that has voted and has lost what it knew must not vote again.
+        // A replica that may have voted and has lost its state must not vote again.
         if !is_born && !self.stored().contains(&replica.0) {
             return true;
         }
@@ -196,7 +197,7 @@ impl PlacementLife {
         .await
         {
             Ok(own) => {
-                tracing::info!(%replica, "a replica of the placement group is here now");
+                tracing::info!(%replica, "started the local placement replica");
                 self.drive(&own, end);
                 self.own.set(Some(own));
                 *logged = None;
@@ -204,7 +205,7 @@ impl PlacementLife {
             }
             Err(error) => {
                 if logged.replace(error.to_string()) != Some(error.to_string()) {
-                    tracing::error!(%replica, %error, "the replica of the placement group does not start");
+                    tracing::error!(%replica, %error, "failed to start the placement replica");
                 }
                 false
             }
@@ -216,15 +217,15 @@ impl PlacementLife {
     }
 }
 
-/// The replicas of the placement group that have data here.
+/// Returns the placement replicas that have data on this node.
 fn stored(host: &Host) -> Vec<u64> {
     let stored = host.stored().into_iter();
     let ours = stored.filter(|(group, _)| *group == GROUP);
     ours.map(|(_, replica)| replica).collect()
 }
 
-/// The replica that a node begins with: the one that it has, or that of a first member, which has its node's number.
-/// `None`: it has none, or had one and lost it to another node.
+/// Returns the placement replica to start with: the stored one, or that of an initial member, whose replica ID equals
+/// its node ID. Returns `None` if the node has no replica, or its replica has moved to another node.
 pub(crate) fn first_replica(settings: &Settings, host: &Host) -> Result<Option<u64>, Error> {
     if !settings.roles.placement {
         return Ok(None);

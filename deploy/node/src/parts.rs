@@ -1,4 +1,4 @@
-//! The parts of a node.
+//! The settings and dependencies of a node.
 
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -14,16 +14,16 @@ use caucus_raft::HostError;
 use caucus_router::{Retention, RouterOptions};
 use tokio_util::sync::CancellationToken;
 
-/// A reason for a node to end, or not to start.
+/// An error that stops a node or prevents it from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Its replica of the placement group can't run.
+    /// The node's placement replica cannot run.
     #[error(transparent)]
     Host(#[from] HostError),
-    /// The cluster doesn't take it as it is.
+    /// The cluster rejected the node's registration.
     #[error("the cluster refuses this node: {0}")]
     Refused(String),
-    /// The system gave no random bytes.
+    /// The system failed to provide random bytes, or the placement group failed to initialize.
     #[error("cannot start: {0}")]
     System(String),
 }
@@ -31,22 +31,22 @@ pub enum Error {
 /// The roles of a process in its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Roles {
-    /// It may hold replicas of data groups.
+    /// Whether the node may hold replicas of data groups.
     pub shard: bool,
-    /// It takes requests of clients.
+    /// Whether the node serves client requests.
     pub router: bool,
-    /// It holds a replica of the placement group, if it is one of its members.
+    /// Whether the node may hold a replica of the placement group.
     pub placement: bool,
 }
 
 /// The operator's settings.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Only nodes of the same cluster talk to each other.
+    /// The cluster name. Only nodes with the same name communicate.
     pub cluster_name: String,
-    /// The number of the node; none if the cluster assigns it.
+    /// The node ID; `None` if the cluster assigns it.
     pub node: Option<NonZeroU32>,
-    /// Whether a node that has never registered requests a new number when the cluster refuses `node`.
+    /// Whether a node that has never registered requests a new ID when the cluster rejects `node`.
     pub rejoin_after_data_loss: bool,
     /// The node's roles.
     pub roles: Roles,
@@ -54,37 +54,37 @@ pub struct Settings {
     pub peer_addr: String,
     /// The address for clients, `host:port`.
     pub client_addr: String,
-    /// Replicas of a group go to different zones, where nodes name one.
+    /// The node's zone. The replicas of a group are spread over zones, if nodes specify them.
     pub zone: String,
-    /// The first members of the placement group, the one that begins it first.
+    /// The initial members of the placement group. The first one initializes the group.
     pub voters: Vec<Voter>,
     /// Peer addresses at which the placement group can be found.
     pub seeds: Vec<String>,
-    /// The beginning of the cluster.
+    /// The parameters for bootstrapping the cluster.
     pub bootstrap: Bootstrap,
-    /// Of all replicas.
+    /// The Raft options of all replicas.
     pub raft: caucus_raft::Options,
-    /// Of the data groups.
+    /// The options of the data groups.
     pub shard: caucus_shard::Options,
-    /// Of the router.
+    /// The options of the router.
     pub router: RouterOptions,
-    /// The part of the past that is kept.
+    /// The history retention policy.
     pub keeps: Retention,
-    /// The silences after which a node gets no replicas, and loses those that it has.
+    /// The heartbeat timeouts after which a node receives no new replicas, and after which its replicas are replaced.
     pub liveness: liveness::Options,
-    /// What may move at a time.
+    /// The limits on concurrent moves.
     pub limits: Limits,
 }
 
-/// A source of random bytes, or why there are none.
+/// A function that fills a slice with random bytes or returns an error.
 pub type Random = Arc<dyn Fn(&mut [u8]) -> Result<(), String> + Send + Sync>;
 
-/// The world outside of the cluster.
+/// The callbacks that the hosting process provides.
 #[derive(Clone)]
 pub struct Surroundings {
     /// Fills a slice with random bytes.
     pub random: Random,
-    /// Sees the engine's figures about once a second.
+    /// Receives the engine's statistics about once a second.
     pub on_stats: Arc<dyn Fn(&Stats) + Send + Sync>,
     /// Receives the health of the cluster about once a second.
     pub on_health: Arc<dyn Fn(&HealthSummary) + Send + Sync>,
@@ -92,24 +92,24 @@ pub struct Surroundings {
     pub backup_failure: Arc<dyn Fn() -> Option<String> + Send + Sync>,
 }
 
-/// A node's parts.
+/// The dependencies from which a node is built.
 pub struct Parts {
     /// The operator's settings.
     pub settings: Settings,
-    /// The storage of everything.
+    /// The storage engine that all replicas share.
     pub engine: Arc<dyn Engine>,
-    /// The file of the synced marks; `None`: none are kept.
+    /// The file that stores the sync marks; `None` disables them.
     pub marks: Option<PathBuf>,
-    /// The id of the cluster, where it is known from before.
+    /// The cluster ID, if it is known from an earlier registration.
     pub cluster_id: Option<Bytes>,
-    /// The id of the storage: made with it, and gone with it.
+    /// The storage ID, which is created with the data and lost with it.
     pub storage_id: Bytes,
-    /// The way to other nodes.
+    /// The network for connections to other nodes.
     pub net: Arc<dyn Net>,
-    /// The peer port.
+    /// The listener of the peer port.
     pub listener: Box<dyn Listener>,
-    /// The world outside.
+    /// The callbacks of the hosting process.
     pub surroundings: Surroundings,
-    /// Ends everything.
+    /// The token that shuts the node down.
     pub shutdown: CancellationToken,
 }

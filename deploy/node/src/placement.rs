@@ -1,4 +1,4 @@
-//! This node's replica of the placement group, and how the node asks the group.
+//! Starting the local placement replica, and sending requests to the placement group.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,15 +22,15 @@ use tokio_util::sync::CancellationToken;
 use crate::own_placement::OwnPlacement;
 use crate::{Error, Settings, Surroundings};
 
-/// The time that an ask for revisions is worth: its batch asks anew much sooner.
+/// The timeout of a revision request. The waiting batch retries much sooner.
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 const ACTIVATE_TIMEOUT: Duration = Duration::from_secs(2);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Vnodes stand still meanwhile.
+/// The timeout for reporting a step of a move. The vnodes are frozen in the meantime.
 const MOVE_TIMEOUT: Duration = Duration::from_millis(500);
 const ACCOUNTS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Starts a replica here.
+/// Starts a placement replica on this node.
 pub(crate) async fn start(
     settings: &Settings,
     surroundings: &Surroundings,
@@ -43,7 +43,7 @@ pub(crate) async fn start(
         .start(GroupId::PLACEMENT.0, replica, Box::new(machine))
         .await?;
     let voters = settings.voters.clone();
-    // One of the first members begins; where the group has a log already, this does nothing.
+    // The first of the initial members initializes the group. This is a no-op if the group already has a log.
     if voters.first().is_some_and(|first| first.replica == replica) {
         let replicas: BTreeMap<u64, u32> = voters.iter().map(|v| (v.replica, v.node)).collect();
         let begun = group.initialize(replicas).await;
@@ -60,12 +60,12 @@ pub(crate) async fn start(
         liveness: settings.liveness,
         limits: settings.limits,
         clock: monotonic(),
-        // Of its own: it may leave the node before that ends.
+        // A child token, because the replica may be removed before the node stops.
         shutdown: shutdown.child_token(),
     }))
 }
 
-/// Tells the node's client who leads the group, as soon as the replica here knows; ends with that.
+/// Passes the leader to the node's client as soon as the local replica learns of it. Ends when the replica stops.
 pub(crate) async fn follow_leader(own: Arc<Placement>, client: PlacementClient) {
     let mut leadership = own.watch_leadership();
     loop {
@@ -82,13 +82,14 @@ pub(crate) async fn follow_leader(own: Arc<Placement>, client: PlacementClient) 
     }
 }
 
-/// Time from now on.
+/// Returns a monotonic clock that starts at zero.
 pub(crate) fn monotonic() -> Arc<dyn Fn() -> Duration + Send + Sync> {
     let origin = Instant::now();
     Arc::new(move || origin.elapsed())
 }
 
-/// Asks the placement group: this node's own replica first, which answers at once if it leads.
+/// Sends a request to the placement group. The local replica is tried first, and responds immediately if it is the
+/// leader.
 pub(crate) async fn ask_placement(
     own: &OwnPlacement,
     client: &PlacementClient,
@@ -103,7 +104,7 @@ pub(crate) async fn ask_placement(
     client.ask(question, deadline).await
 }
 
-/// Users and roles, as the placement group tells them to this node.
+/// Returns this node's cache of users and roles, which is fed by the placement group.
 pub(crate) fn roster(node: NodeId, own: Arc<OwnPlacement>, client: PlacementClient) -> Roster {
     Roster::new(Arc::new(move |version, wait| {
         let (own, client) = (own.clone(), client.clone());
@@ -117,14 +118,14 @@ pub(crate) fn roster(node: NodeId, own: Arc<OwnPlacement>, client: PlacementClie
             match ask_placement(&own, &client, question, limit).await? {
                 PlacementResponseBody::Accounts(news) => Ok(news),
                 _ => Err(PlacementError::Unavailable {
-                    last: "it answered another question".to_owned(),
+                    last: "unexpected response type".to_owned(),
                 }),
             }
         })
     }))
 }
 
-/// Asks this node's own replica; `None` if there is none, or it can't answer.
+/// Sends a request to the local replica. Returns `None` if there is no replica or it cannot serve the request.
 async fn ask_own(
     own: Option<&Placement>,
     question: &PlacementRequestBody,
@@ -140,7 +141,7 @@ async fn ask_own(
     }
 }
 
-/// The placement group as the data groups need it.
+/// The data groups' interface to the placement group.
 pub(crate) struct Oracle {
     pub(crate) own: Arc<OwnPlacement>,
     pub(crate) client: PlacementClient,
@@ -160,7 +161,7 @@ impl RevisionSource for Oracle {
                 }
                 Ok(_) => None,
                 Err(error) => {
-                    tracing::debug!(%error, "no revisions");
+                    tracing::debug!(%error, "revision request failed");
                     None
                 }
             }
@@ -183,7 +184,7 @@ impl Activations for Oracle {
     fn end_change(&self, group: u32, number: u64) -> BoxFuture<'static, ()> {
         let answer = self.tell_of_change(group, number, true);
         Box::pin(async move {
-            // It is told again as long as the map shows the change.
+            // The notification is repeated as long as the map lists the change.
             _ = answer.await;
         })
     }
@@ -212,7 +213,7 @@ impl Activations for Oracle {
 }
 
 impl Oracle {
-    /// Tells the placement group something that it has only to note.
+    /// Sends a notification to the placement group, and returns whether it was acknowledged.
     fn note(&self, news: PlacementRequestBody) -> BoxFuture<'static, bool> {
         let answer = self.ask_placement(news, CHANGE_TIMEOUT);
         Box::pin(async move { matches!(answer.await, Ok(PlacementResponseBody::Activated(_))) })

@@ -1,4 +1,4 @@
-//! Registration of a node at its cluster; and a first member of the placement group that has nothing stored.
+//! Registration of a node with its cluster, and admission of an initial placement member that has no stored state.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -17,19 +17,19 @@ use tokio::time::{Instant, sleep};
 
 use crate::{Error, Settings};
 
-/// One attempt; it is repeated until the placement group answers.
+/// The timeout of one attempt. Attempts are repeated until the placement group responds.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// One attempt of a node that may have to begin the group itself.
+/// The timeout of one attempt for a node that may have to initialize the group itself.
 const FIRST_TIMEOUT: Duration = Duration::from_millis(500);
-/// Between two of them.
+/// The delay between attempts.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A node's data for its cluster, and the way there.
+/// A node's registration request and the client that sends it.
 pub(crate) struct Registration {
     question: Register,
-    /// The number that the node requests; 0: the cluster assigns one.
+    /// The ID that the node requests; 0 lets the cluster assign one.
     requested: AtomicU32,
-    /// Whether the node may give up its configured number: nothing was ever stored under that number here.
+    /// Whether the node may abandon its configured ID, because it has never stored anything under that ID.
     may_rejoin: AtomicBool,
     client: PlacementClient,
     peers: Arc<Peers>,
@@ -63,13 +63,13 @@ impl Registration {
         }
     }
 
-    /// Tries until the placement group answers; see [`crate::Node::register`].
+    /// Retries until the placement group responds; see [`crate::Node::register`].
     pub(crate) async fn register(&self) -> Result<(NodeId, Bytes), Error> {
         loop {
             if let Some(known) = self.attempt(TIMEOUT).await? {
                 return Ok(known);
             }
-            // Some errors come at once.
+            // Some errors return immediately, so back off.
             sleep(PAUSE).await;
         }
     }
@@ -82,24 +82,25 @@ impl Registration {
         });
         match self.client.ask(question, Instant::now() + limit).await {
             Ok(PlacementResponseBody::Registered(Registered { node: 0, .. })) => {
-                Err(Error::Refused("it was given no number".to_owned()))
+                Err(Error::Refused("no node ID was assigned".to_owned()))
             }
             Ok(PlacementResponseBody::Registered(registered)) => {
                 self.peers.set_cluster_id(registered.cluster_id.clone());
                 Ok(Some((NodeId(registered.node), registered.cluster_id)))
             }
             Ok(_) => {
-                tracing::warn!("the placement group answered another question");
+                tracing::warn!("unexpected response from the placement group to a registration");
                 Ok(None)
             }
-            // A refusal that does not concern the number is repeated for the next request, and is final then.
+            // If the rejection does not concern the ID, the next request is rejected too, and that error is final.
             Err(PlacementError::Refused(reason))
                 if node != 0 && self.may_rejoin.load(Ordering::Relaxed) =>
             {
                 tracing::warn!(
                     node,
                     reason,
-                    "the cluster refuses the configured node ID for this new data directory; requesting a new ID"
+                    "the cluster rejected the configured node ID for this new data directory; \
+                     requesting a new ID"
                 );
                 self.requested.store(0, Ordering::Relaxed);
                 Ok(None)
@@ -112,13 +113,14 @@ impl Registration {
         }
     }
 
-    /// Waits until this node may hold a replica of the placement group. One that has nothing stored is new, or it lost
-    /// its disk, and then it must not vote. It is new if the others say that nothing was committed yet, or if the group
-    /// takes it with the storage that it has. `false`: the node rejoins under a new number, without this replica.
+    /// Waits until this node may hold a placement replica. A node without stored state is either new or has lost its
+    /// disk, in which case it must not vote. The node is new if the other members report that nothing has been
+    /// committed yet, or if the group accepts its storage ID. Returns `false` if the node rejoins under a new ID,
+    /// without this replica.
     ///
     /// # Errors
     ///
-    /// [`Error::Refused`]: the group knows this node with another storage.
+    /// [`Error::Refused`] if the group has registered this node with a different storage ID.
     pub(crate) async fn admit(
         &self,
         settings: &Settings,
@@ -127,7 +129,7 @@ impl Registration {
     ) -> Result<bool, Error> {
         let is_admitted = self.await_admission(settings, host, replica).await?;
         if is_admitted {
-            // The replica votes under the configured number from now on.
+            // The replica votes under the configured ID from this point on.
             self.may_rejoin.store(false, Ordering::Relaxed);
         }
         Ok(is_admitted)
@@ -162,8 +164,8 @@ impl Registration {
             }
             if !std::mem::replace(&mut is_said, true) {
                 tracing::warn!(
-                    "nothing is stored here: it can't be known that no vote and no write was lost until more of the \
-                     other members of the placement group are up"
+                    "nothing is stored on this node; waiting for more placement group members to \
+                     confirm that no vote or write was lost"
                 );
             }
             sleep(PAUSE).await;

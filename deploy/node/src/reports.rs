@@ -1,4 +1,4 @@
-//! A node's report of every second: to the placement leader, and in its gauges.
+//! The node's report, which is sent to the placement leader every second and also updates the gauges.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,15 +22,15 @@ use crate::catch_up::CatchUp;
 use crate::own_placement::OwnPlacement;
 use crate::placement::ask_placement;
 
-/// That of all crates of the workspace.
+/// The release version, which all crates of the workspace share.
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 const REPORT_EVERY: Duration = Duration::from_secs(1);
-/// Every so many reports tell what is asked for.
+/// Every this many reports include the load statistics.
 const LOAD_EVERY: u32 = 10;
 /// Without a response for this long, the placement group counts as unavailable. An ordinary election is shorter.
 const PLACEMENT_LOST_AFTER: Duration = Duration::from_millis(1900);
 
-/// Reports until the shutdown.
+/// Sends the node's reports until shutdown.
 pub(crate) struct Reporter {
     pub(crate) node: NodeId,
     pub(crate) client: PlacementClient,
@@ -47,12 +47,12 @@ pub(crate) struct Reporter {
 }
 
 impl Reporter {
-    /// Reports every second, and at once when the node has caught up or begins to shut down.
+    /// Reports every second, and immediately when the node has caught up or begins to shut down.
     pub(crate) async fn run(self, catch_up: CatchUp, shutdown: CancellationToken) {
         let caught_up = async {
             catch_up.wait().await;
             self.is_catching_up.store(false, Ordering::Relaxed);
-            // The report comes first, so that the cluster's status is not behind the node's readiness.
+            // Report first, so that the cluster's status does not lag behind the node's readiness.
             self.report(&self.engine.stats(), None).await;
             self.router.set_catching_up(false);
         };
@@ -149,7 +149,7 @@ impl Reporter {
             }
             Ok(_) => false,
             Err(error) => {
-                tracing::debug!(%error, "a report was not delivered");
+                tracing::debug!(%error, "failed to send the node report");
                 false
             }
         }

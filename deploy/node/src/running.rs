@@ -1,4 +1,4 @@
-//! The node as it starts, serves and ends.
+//! The lifecycle of a node: startup, serving and shutdown.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ use crate::registration::Registration;
 use crate::reports::Reporter;
 use crate::{Error, Parts, Settings, Surroundings};
 
-/// Links that other nodes may have open to this one.
+/// The maximum number of inbound links from other nodes.
 const PEER_LINKS_MAX: usize = 4096;
 
 /// A node whose peer port is open. Its placement replica runs, if it has one.
@@ -55,20 +55,21 @@ pub struct Node {
     client: PlacementClient,
 }
 
-/// The roles of a node that is known to its cluster.
+/// The running roles of a registered node.
 pub struct Serving {
-    /// Takes requests.
+    /// The router, which serves client requests.
     pub router: Router,
-    /// Who may do what.
+    /// The cache of users, roles and permissions.
     pub roster: Roster,
-    /// The data groups that are here.
+    /// The data groups on this node.
     pub shard: Option<Shard>,
     others: Arc<Others>,
     maps: watch::Receiver<Option<Arc<ClusterMap>>>,
 }
 
 impl Serving {
-    /// Completes when the cluster's format level is above `level`, with that. Never, if the node has stopped.
+    /// Waits until the cluster's format level exceeds `level`, and returns the new level. Never completes if the node
+    /// has stopped.
     pub async fn level_above(&self, level: u32) -> u32 {
         let mut maps = self.maps.clone();
         let now = |map: &Option<Arc<ClusterMap>>| {
@@ -85,12 +86,13 @@ impl Serving {
 }
 
 impl Node {
-    /// Opens what is stored and the peer port, and starts the placement replica; a first member with nothing stored waits
-    /// until it is known that it lost nothing.
+    /// Opens the stored state and the peer port, and starts the placement replica. An initial member without stored
+    /// state waits until data loss has been ruled out.
     ///
     /// # Errors
     ///
-    /// What is stored can't be used, or the system gives no random bytes; [`Error::Refused`] as [`Node::register`].
+    /// The stored state is unusable, or the system provides no random bytes. [`Error::Refused`] as for
+    /// [`Node::register`].
     pub fn start(parts: Parts) -> BoxFuture<'static, Result<Node, Error>> {
         Box::pin(Node::start_parts(parts))
     }
@@ -165,12 +167,12 @@ impl Node {
         })
     }
 
-    /// Makes this node known to the cluster; tries until the placement group answers. The number that the
-    /// node has from now on, and the id of the cluster, are to be remembered.
+    /// Registers this node with the cluster, and retries until the placement group responds. Returns the node ID and
+    /// the cluster ID, which the caller must persist.
     ///
     /// # Errors
     ///
-    /// [`Error::Refused`]: another storage has the number, or the like.
+    /// [`Error::Refused`], for example if the node ID is registered with a different storage ID.
     pub fn register(&self) -> BoxFuture<'_, Result<(NodeId, Bytes), Error>> {
         Box::pin(self.registration.register())
     }
@@ -179,7 +181,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// The system gives no random bytes.
+    /// The system provides no random bytes.
     pub fn serve(&self, node: NodeId) -> Result<Serving, Error> {
         let maps = Maps::default();
         let options = MapFollowerOptions::default();
@@ -229,14 +231,14 @@ impl Node {
         })
     }
 
-    /// Hands the leads of all groups here to other nodes, as far as these take them within `limit`; how many are left. To
-    /// be called before [`Node::stop`] where other nodes go on.
+    /// Transfers the leadership of all local groups to other nodes, and returns the number of leaderships that remain
+    /// after `limit`. Call this before [`Node::stop`] if other nodes keep running.
     pub fn give_up_leads(&self, limit: Duration) -> BoxFuture<'_, usize> {
         self.leaving.cancel();
         self.host.give_up_leads(Instant::now() + limit)
     }
 
-    /// Ends everything in good order, and makes what was written durable.
+    /// Shuts the node down gracefully and makes all writes durable.
     pub fn stop(self, serving: Option<Serving>) -> BoxFuture<'static, ()> {
         Box::pin(self.stop_all(serving))
     }
@@ -259,12 +261,12 @@ impl Node {
         self.tasks.wait().await;
     }
 
-    /// The replicas that run here.
+    /// Returns the host of the local replicas.
     pub fn host(&self) -> &Arc<Host> {
         &self.host
     }
 
-    /// Compacts as the settings say.
+    /// Starts auto-compaction if the settings enable it.
     fn compact_by_itself(&self, node: NodeId, router: &Router) {
         let keeps = self.settings.keeps;
         if keeps.is_on() {
@@ -277,7 +279,7 @@ impl Node {
         }
     }
 
-    /// Lets a replica of the placement group come to this node, and leave it.
+    /// Spawns the task that starts and removes the local placement replica.
     fn follow_placement(&self, node: NodeId, maps: &Maps, activations: Arc<Oracle>) {
         let life = PlacementLife {
             node,
@@ -337,7 +339,8 @@ impl Node {
     }
 }
 
-/// Starts the node's replica of the placement group, if it has one and may; none also if the shutdown comes first.
+/// Starts the node's placement replica if it has one and is admitted. Returns `None` otherwise, or if shutdown comes
+/// first.
 async fn take_place(
     settings: &Settings,
     surroundings: &Surroundings,
@@ -356,9 +359,9 @@ async fn take_place(
     }
     let started = placement::start(settings, surroundings, replica, host, shutdown);
     match started.await {
-        // The others go on without it, and so do the data groups here.
+        // The other members continue without this replica, and the local data groups keep running.
         Err(Error::Host(error @ HostError::InDoubt { .. })) if settings.voters.len() > 1 => {
-            tracing::error!(%error, "the replica of the placement group does not start");
+            tracing::error!(%error, "failed to start the placement replica");
             Ok(None)
         }
         started => started.map(Some),

@@ -1,4 +1,4 @@
-//! `caucus cert`: certificates for a laboratory, from an authority that lies beside them.
+//! `caucus cert`: certificates for development and testing, signed by a CA in the same directory.
 
 use std::fs;
 use std::io::Write as _;
@@ -15,40 +15,38 @@ use time::{Duration, OffsetDateTime};
 
 use crate::config::{PeerTls, Tls};
 
-/// An authority lives longer than what it signs.
+/// The validity of the CA, which must outlast the certificates that it signs.
 const AUTHORITY_DAYS: i64 = 3650;
-/// Clocks differ: certificates are valid from so long ago.
+/// The time by which certificates are backdated to allow for clock skew.
 const EARLIER: Duration = Duration::DAY;
 
-/// Make certificates for a laboratory, and an authority that signs them if there is none yet.
+/// Generate certificates for development and testing, and a CA to sign them if none exists.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Writes ca.crt and ca.key, which signs: keep it to yourself; node.crt and node.key, for both ports of nodes;
-client.crt and client.key, for clients that must show one.
-
-Examples:
-  caucus cert --host db1.example.org,10.0.0.1 --dir certs
-  caucus server --set tls.cert=certs/node.crt --set tls.key=certs/node.key
-  caucus --endpoints https://db1.example.org:7400 --cacert certs/ca.crt kv list /")]
+#[command(
+    after_help = "Writes ca.crt and ca.key (the signing key: keep it secret); node.crt and node.key, for both ports of a \
+ node;\nclient.crt and client.key, for mutual TLS.\n\nExamples:\n  caucus cert --host \
+ db1.example.org,10.0.0.1 --dir certs\n  caucus server --set tls.cert=certs/node.crt --set \
+ tls.key=certs/node.key\n  caucus --endpoints https://db1.example.org:7400 --cacert certs/ca.crt kv list /"
+)]
 pub struct Args {
-    /// Where the files are, or will be.
+    /// The directory for the certificates and keys.
     #[arg(long, default_value = "./caucus-certs", value_name = "DIR")]
     dir: PathBuf,
 
-    /// Names and addresses by which nodes are reached, beside those of this machine alone.
+    /// The host names and IP addresses of the nodes, in addition to localhost and the loopback addresses.
     #[arg(long, value_delimiter = ',', value_name = "HOST")]
     host: Vec<String>,
 
-    /// The name of the client.
+    /// The common name of the client certificate.
     #[arg(long, default_value = "client", value_name = "NAME")]
     client: String,
 
-    /// The days for which they are valid.
+    /// The validity period in days.
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
 }
 
-/// Makes them, and says what they are for.
+/// Generates the certificates and prints their paths.
 pub fn run(args: &Args) -> Result<(), Fatal> {
     let valid = Duration::days(i64::from(args.days));
     make(&args.dir, &args.host, &args.client, valid)?;
@@ -57,7 +55,7 @@ pub fn run(args: &Args) -> Result<(), Fatal> {
     Ok(())
 }
 
-/// The configuration of nodes whose certificates are in a directory: TLS on both ports.
+/// Returns a node configuration with TLS on both ports, using the certificates in a directory.
 pub(crate) fn of_nodes(dir: &Path) -> Tls {
     let (cert, key, ca) = (
         dir.join("node.crt"),
@@ -75,7 +73,7 @@ pub(crate) fn of_nodes(dir: &Path) -> Tls {
     }
 }
 
-/// Makes certificates for nodes and a client, signed by the authority in the directory.
+/// Generates a node certificate and a client certificate, signed by the CA in the directory.
 pub(crate) fn make(
     dir: &Path,
     hosts: &[String],
@@ -132,8 +130,9 @@ fn signed(
     hosts: Vec<String>,
     (from, until): (OffsetDateTime, OffsetDateTime),
 ) -> Result<CertificateParams, Fatal> {
-    let mut params = CertificateParams::new(hosts)
-        .map_err(|error| Fatal::setup(format!("--host: not a name or an address: {error}")))?;
+    let mut params = CertificateParams::new(hosts).map_err(|error| {
+        Fatal::setup(format!("--host: invalid host name or IP address: {error}"))
+    })?;
     params.distinguished_name.push(DnType::CommonName, name);
     (params.not_before, params.not_after) = (from - EARLIER, until);
     params.use_authority_key_identifier_extension = true;
@@ -156,7 +155,7 @@ fn write(
     keep(&dir.join(format!("{name}.crt")), &made.pem(), false)
 }
 
-/// Writes a file whole, or not at all: nodes may be reading it.
+/// Writes a file atomically, because nodes may be reading it.
 fn keep(file: &Path, text: &str, is_secret: bool) -> Result<(), Fatal> {
     let new = file.with_extension("new");
     let mode = if is_secret { 0o600 } else { 0o644 };

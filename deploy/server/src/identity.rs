@@ -1,12 +1,11 @@
-//! The owner of a data directory.
+//! The identity of a data directory.
 //!
-//! The file `IDENTITY` names the cluster, the node and the storage; it is made at the first start and
-//! checked at every later one, so that a node never runs on data of another cluster, of another node or
-//! of a newer format. The file `LOCK` is locked while a process uses the directory.
+//! The file `IDENTITY` names the cluster, the node and the storage. It is created at the first start and checked at
+//! every later one, so that a node never runs on data of another cluster, of another node or in a newer format. The
+//! file `LOCK` is locked while a process uses the directory.
 //!
-//! Invariant: a storage id names one uninterrupted history of data. Who loses the data draws a new one:
-//! that is why the memory engine gets a new identity at every start, and why a store without its
-//! identity isn't opened.
+//! Invariant: a storage ID identifies one uninterrupted history of data. A node that loses its data generates a new ID.
+//! The memory engine therefore gets a new identity at every start, and a store without an identity is not opened.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
@@ -19,67 +18,67 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::{Checked, Engine};
 
-/// The format of a new directory. It follows the cluster's format level, so that a release that can't read what is in it
-/// refuses it.
+/// The format level of a new directory. The level then follows the cluster's, so that a release that cannot read the
+/// data refuses to open the directory.
 const FIRST_FORMAT: u32 = FormatLevel::Initial.number();
 const IDENTITY: &str = "IDENTITY";
 const LOCK: &str = "LOCK";
 const STORE: &str = "store";
 
-/// A reason not to use a data directory.
+/// An error that makes a data directory unusable.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    /// It belongs to another cluster.
+    /// The directory belongs to another cluster.
     #[error("data directory {dir} belongs to cluster `{found}`, not `{expected}`")]
     OtherCluster {
         /// The directory.
         dir: PathBuf,
-        /// The cluster that it belongs to.
+        /// The cluster that the directory belongs to.
         found: String,
-        /// The cluster that wants it.
+        /// The cluster that this node belongs to.
         expected: String,
     },
-    /// It belongs to another node.
+    /// The directory belongs to another node.
     #[error("data directory {dir} belongs to node {found}, not {expected}")]
     OtherNode {
         /// The directory.
         dir: PathBuf,
-        /// The node that it belongs to.
+        /// The node that the directory belongs to.
         found: u32,
-        /// The node that wants it.
+        /// The ID of this node.
         expected: u32,
     },
-    /// It was made with another engine.
-    #[error("data directory {0} was made with another storage.engine")]
+    /// The directory was created with a different storage engine.
+    #[error("data directory {0} was created with a different storage.engine")]
     OtherEngine(PathBuf),
-    /// A newer release wrote it.
+    /// The directory was written by a newer release.
     #[error("data directory {dir} has format {found}; this release reads up to {}", FormatLevel::LATEST.number())]
     NewerFormat {
         /// The directory.
         dir: PathBuf,
-        /// The version in it.
+        /// The format level of the directory.
         found: u32,
     },
-    /// Another process uses it.
+    /// Another process holds the directory's lock.
     #[error("data directory {0} is in use by another process")]
     InUse(PathBuf),
-    /// There is data, but nothing says whose.
-    #[error("data directory {0} holds data but no file IDENTITY")]
+    /// The directory contains data but no identity.
+    #[error("data directory {0} contains data but no IDENTITY file")]
     Missing(PathBuf),
-    /// The identity can't be read.
+    /// The identity file is corrupt.
     #[error("{path}: {message}")]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// The fault.
+        /// The defect that was found.
         message: String,
     },
-    /// The system refused.
+    /// An I/O error.
     #[error("data directory {dir}: {cause}")]
     System {
         /// The directory.
         dir: PathBuf,
-        /// The system's error.
+        /// The underlying I/O error.
         cause: io::Error,
     },
 }
@@ -95,7 +94,7 @@ impl Error {
             | Error::InUse(_)
             | Error::Missing(_)
             | Error::Damaged { .. } => true,
-            // Others may pass: a disk that is full, a file system that isn't there yet.
+            // Other errors may be transient, such as a full disk or a file system that is not mounted yet.
             Error::System { cause, .. } => matches!(
                 cause.kind(),
                 io::ErrorKind::PermissionDenied
@@ -113,25 +112,26 @@ struct Identity {
     format: u32,
     engine: Engine,
     cluster_name: String,
-    /// Hexadecimal; none until the node has registered.
+    /// The cluster ID in hexadecimal; `None` until the node has registered.
     cluster_id: Option<String>,
-    /// None until the cluster assigned it. While `cluster_id` is none, it is only the number that the node requests.
+    /// The node ID; `None` until the cluster has assigned one. While `cluster_id` is `None`, it is only the requested
+    /// ID.
     node: Option<NonZeroU32>,
-    /// Sixteen random bytes, hexadecimal.
+    /// The storage ID: 16 random bytes in hexadecimal.
     storage_id: String,
 }
 
-/// A data directory that this process holds.
+/// A data directory that this process has locked.
 #[derive(Debug)]
 pub(crate) struct DataDir {
     path: PathBuf,
     identity: Identity,
-    /// Released by the system when the process ends, however it ends.
+    /// The lock, which the operating system releases when the process exits for any reason.
     _lock: File,
 }
 
 impl DataDir {
-    /// Locks the directory and reads its identity, or gives it one.
+    /// Locks the directory and reads or creates its identity.
     pub(crate) fn open(config: &Checked) -> Result<DataDir, Error> {
         let path = config.node.data_dir.clone();
         let system = |cause| Error::System {
@@ -155,32 +155,32 @@ impl DataDir {
         })
     }
 
-    /// The files of the storage engine.
+    /// Returns the directory of the storage engine.
     pub(crate) fn store(&self) -> PathBuf {
         self.path.join(STORE)
     }
 
-    /// Sixteen bytes, drawn once for each directory.
+    /// Returns the storage ID: 16 random bytes, generated once per directory.
     pub(crate) fn storage_id(&self) -> Vec<u8> {
-        from_hex(&self.identity.storage_id).expect("checked when it was read")
+        from_hex(&self.identity.storage_id).expect("the storage ID was validated when it was read")
     }
 
-    /// The node's number, if it is known.
+    /// Returns the node ID, if it is known.
     pub(crate) fn node(&self) -> Option<NonZeroU32> {
         self.identity.node
     }
 
-    /// The cluster's id, if it is known.
+    /// Returns the cluster ID, if it is known.
     pub(crate) fn cluster_id(&self) -> Option<Vec<u8>> {
         self.identity.cluster_id.as_deref().and_then(from_hex)
     }
 
-    /// The format level of what may be in it.
+    /// Returns the highest format level of the data that the directory may contain.
     pub(crate) fn level(&self) -> u32 {
         self.identity.format
     }
 
-    /// From now on there may be data of this format level in it.
+    /// Records that the directory may contain data of this format level.
     pub(crate) fn raise(&mut self, level: u32) -> Result<(), Error> {
         let next = Identity {
             format: level.max(self.identity.format),
@@ -193,7 +193,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// Keeps what the cluster answered to the registration; an error if something else is kept already.
+    /// Persists the result of the registration. Fails if different IDs are already stored.
     pub(crate) fn remember(&mut self, node: NonZeroU32, cluster_id: &[u8]) -> Result<(), Error> {
         let cluster_id = HEXLOWER.encode(cluster_id);
         let has_registered = self.identity.cluster_id.is_some();
@@ -297,7 +297,7 @@ fn check(dir: &Path, mut found: Identity, config: &Checked) -> Result<Identity, 
         return Err(Error::OtherEngine(dir.to_owned()));
     }
     match (found.node, config.node_id()) {
-        // The node may have rejoined under another number than the configured one.
+        // The node may have rejoined under an ID that differs from the configured one.
         (Some(_), _) if config.cluster.rejoin_after_data_loss => Ok(found),
         (Some(found), Some(expected)) if found != expected => Err(Error::OtherNode {
             dir: dir.to_owned(),
@@ -332,7 +332,7 @@ fn create(dir: &Path, config: &Checked) -> Result<Identity, Error> {
     Ok(identity)
 }
 
-/// Makes a directory, with those above it, that is there after a loss of power too.
+/// Creates a directory and its parents, and syncs them so that they survive a power loss.
 fn make(path: &Path) -> io::Result<()> {
     let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.exists();
     let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
@@ -344,7 +344,7 @@ fn make(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Leaves the old file or the new one, whenever the machine stops.
+/// Replaces the identity file atomically and durably.
 fn write(dir: &Path, identity: &Identity) -> Result<(), Error> {
     let attempt = || -> io::Result<()> {
         let temporary = dir.join("IDENTITY.new");
@@ -364,7 +364,7 @@ fn write(dir: &Path, identity: &Identity) -> Result<(), Error> {
 fn draw() -> io::Result<String> {
     let mut bytes = [0; 16];
     let drawn = rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())?;
-    // The kernel gives requests of up to 256 bytes in one piece.
+    // The kernel serves requests of up to 256 bytes in full.
     match drawn == bytes.len() {
         true => Ok(HEXLOWER.encode(&bytes)),
         false => Err(io::ErrorKind::UnexpectedEof.into()),

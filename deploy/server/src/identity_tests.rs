@@ -1,4 +1,4 @@
-//! Data directories: the things that one refuses, and those that it keeps.
+//! Tests of data directories: persisting the identity and rejecting mismatches.
 
 use caucus_ring::FormatLevel;
 
@@ -24,7 +24,7 @@ fn seven() -> NonZeroU32 {
 }
 
 #[test]
-fn a_second_start_finds_the_same_identity() {
+fn identity_persists_across_restarts() {
     let dir = tempfile::tempdir().unwrap();
     let first = DataDir::open(&config(dir.path(), &[])).unwrap().identity;
     let second = DataDir::open(&config(dir.path(), &[])).unwrap();
@@ -35,7 +35,7 @@ fn a_second_start_finds_the_same_identity() {
 }
 
 #[test]
-fn an_assigned_number_is_kept() {
+fn assigned_node_id_is_persisted() {
     let dir = tempfile::tempdir().unwrap();
     let mut joined = DataDir::open(&config(dir.path(), &JOINING)).unwrap();
     assert_eq!(joined.node(), None);
@@ -52,7 +52,7 @@ fn an_assigned_number_is_kept() {
 }
 
 #[test]
-fn a_number_from_rejoining_overrides_the_configured_one() {
+fn node_id_from_rejoining_overrides_the_configured_one() {
     let dir = tempfile::tempdir().unwrap();
     let rejoining = config(dir.path(), &["cluster.rejoin_after_data_loss=true"]);
     let mut rejoined = DataDir::open(&rejoining).unwrap();
@@ -64,7 +64,7 @@ fn a_number_from_rejoining_overrides_the_configured_one() {
 }
 
 #[test]
-fn one_process_at_a_time() {
+fn locked_directory_cannot_be_opened_again() {
     let dir = tempfile::tempdir().unwrap();
     let held = DataDir::open(&config(dir.path(), &[])).unwrap();
     let second = DataDir::open(&config(dir.path(), &[]));
@@ -74,7 +74,7 @@ fn one_process_at_a_time() {
 }
 
 #[test]
-fn strangers_are_refused() {
+fn mismatched_or_corrupt_identity_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     drop(DataDir::open(&config(dir.path(), &[])).unwrap());
     let refused = |assignments: &[&str]| {
@@ -103,7 +103,7 @@ fn strangers_are_refused() {
 }
 
 #[test]
-fn memory_has_a_new_identity_at_every_start() {
+fn memory_engine_gets_a_new_identity_at_every_start() {
     let dir = tempfile::tempdir().unwrap();
     let memory = config(dir.path(), &["storage.engine=memory"]);
     let first = DataDir::open(&memory).unwrap().storage_id();
@@ -112,7 +112,7 @@ fn memory_has_a_new_identity_at_every_start() {
 }
 
 #[test]
-fn the_file_is_pinned() {
+fn identity_file_format_is_stable() {
     let identity = Identity {
         format: 1,
         engine: Engine::RocksDb,

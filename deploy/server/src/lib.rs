@@ -3,7 +3,7 @@
 //! The entry points are blocking functions, so that their code is compiled in this crate.
 #![allow(
     clippy::disallowed_methods,
-    reason = "the binary is where the real clock and real tasks are handed out"
+    reason = "the binary provides the real clock and spawns the real tasks"
 )]
 
 pub mod cert;
@@ -30,8 +30,8 @@ pub fn run_doctor(args: doctor::Args) -> Result<(), Fatal> {
     on_one_core(doctor::run(args))
 }
 
-/// The allocator asks for pages of 2 MiB and uses little of most: 40 MiB of a node at rest. Where small ones can't be had
-/// it only takes more memory.
+/// Allows or disables transparent huge pages. The allocator requests 2 MiB pages and uses little of most of them, which
+/// costs an idle node 40 MiB. A failure to disable them only increases memory use.
 pub fn allow_huge_pages(are_allowed: bool) {
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(!are_allowed);

@@ -1,29 +1,29 @@
-//! Taking the node's two ports.
+//! Binding the node's client and peer ports.
 
 use std::io;
 use std::net::SocketAddr;
 
 use tokio::net::TcpListener;
 
-/// A port that can't be had.
+/// An error in binding a port.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    /// Somebody listens there already.
+    /// The address is already in use.
     #[error("{field}: {address} is in use by another process")]
     InUse {
-        /// The field of the configuration that names it.
+        /// The configuration field that specifies the address.
         field: &'static str,
         /// The address.
         address: SocketAddr,
     },
-    /// The system refused.
+    /// Any other I/O error.
     #[error("{field}: cannot listen on {address}: {cause}")]
     System {
-        /// The field of the configuration that names it.
+        /// The configuration field that specifies the address.
         field: &'static str,
         /// The address.
         address: SocketAddr,
-        /// The system's error.
+        /// The underlying I/O error.
         cause: io::Error,
     },
 }
@@ -39,7 +39,7 @@ impl Error {
     }
 }
 
-/// Listens on the address that `field` of the configuration gives.
+/// Listens on `address`, which comes from the configuration field `field`.
 pub(crate) async fn listen(field: &'static str, address: SocketAddr) -> Result<TcpListener, Error> {
     match TcpListener::bind(address).await {
         Ok(listener) => Ok(listener),

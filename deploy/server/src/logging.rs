@@ -1,4 +1,4 @@
-//! The log: standard error, one line each.
+//! Logging to standard error, one line per event.
 
 use std::io::IsTerminal;
 
@@ -15,11 +15,11 @@ pub(crate) fn start(log: &Log, warnings: &[String]) {
     let directive = format!("{CONFIG_TARGET}=warn").parse();
     let filter = filter
         .unwrap_or_else(|_| EnvFilter::new("info"))
-        .add_directive(directive.expect("a fixed directive"));
+        .add_directive(directive.expect("the directive is valid"));
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
-        // Nobody may be reading any more; that is no reason to fail.
+        // A closed standard error is not a reason to fail.
         .log_internal_errors(false)
         .with_ansi(std::io::stderr().is_terminal());
     match log.format {

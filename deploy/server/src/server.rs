@@ -1,5 +1,5 @@
-//! `caucus server`, `caucus join` and `caucus config`: from the command line to a checked
-//! configuration, and on to the node.
+//! `caucus server`, `caucus join` and `caucus config`: build a validated configuration from the command line and run
+//! the node.
 
 use std::path::PathBuf;
 
@@ -16,45 +16,45 @@ use crate::config::{self, Config, Layers};
 use crate::node::supervisor;
 use crate::{logging, node};
 
-/// Sources of a node's configuration: file, environment, flags, the later wins.
+/// The sources of a node's configuration, in increasing precedence: file, environment, flags.
 #[derive(Debug, clap::Args)]
 pub struct ConfigArgs {
-    /// Configuration file; `caucus config reference` prints one with every field explained.
+    /// The configuration file; `caucus config reference` prints one that documents every field.
     #[arg(long, env = "CAUCUS_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
 
-    /// Where the node keeps everything [node.data_dir].
+    /// The data directory [node.data_dir].
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
 
-    /// Failure domain of the node [node.zone].
+    /// The failure domain of the node [node.zone].
     #[arg(long)]
     zone: Option<String>,
 
-    /// Address for clients [listen.client].
+    /// The listen address for clients [listen.client].
     #[arg(long, value_name = "IP:PORT")]
     listen_client: Option<String>,
 
-    /// Address for other nodes [listen.peer].
+    /// The listen address for peers [listen.peer].
     #[arg(long, value_name = "IP:PORT")]
     listen_peer: Option<String>,
 
-    /// What is logged [log.filter].
+    /// The log filter [log.filter].
     #[arg(long, value_name = "FILTER")]
     log: Option<String>,
 
-    /// Any field of the configuration.
+    /// A value for any configuration field.
     #[arg(long, value_name = "SECTION.FIELD=VALUE")]
     set: Vec<String>,
 }
 
 impl ConfigArgs {
-    /// Whether they name a node of this machine, by its file or by its data.
+    /// Whether the options identify a local node by its configuration file or data directory.
     pub(crate) fn names_a_node(&self) -> bool {
         self.config.is_some() || self.data_dir.is_some()
     }
 
-    /// What they say, whether or not a node would start with it.
+    /// Returns the configuration without validating it.
     pub(crate) fn read(self) -> Result<Config, config::Error> {
         layers(self)?.read()
     }
@@ -66,11 +66,11 @@ impl ConfigArgs {
 Example:
   caucus server --config /etc/caucus/caucus.toml --set raft.heartbeat_interval_ms=100")]
 pub struct Args {
-    /// Where the configuration comes from.
+    /// The configuration sources.
     #[command(flatten)]
     config: ConfigArgs,
 
-    /// End together with this process, which started us.
+    /// The ID of the parent process. The node exits when that process does.
     #[arg(long, hide = true, value_name = "PID")]
     parent: Option<i32>,
 }
@@ -81,15 +81,15 @@ pub struct Args {
 Example:
   caucus join --seed 10.0.0.1:7401,10.0.0.2:7401 --data-dir data --listen-client 10.0.0.4:7400 --listen-peer 10.0.0.4:7401")]
 pub struct JoinArgs {
-    /// Peer address of a node of the cluster; more than one may be given.
+    /// The peer address of a node in the cluster; can be repeated.
     #[arg(long, required = true, value_delimiter = ',', value_name = "HOST:PORT")]
     seed: Vec<String>,
 
-    /// Where the configuration comes from.
+    /// The configuration sources.
     #[command(flatten)]
     config: ConfigArgs,
 
-    /// End together with this process, which started us.
+    /// The ID of the parent process. The node exits when that process does.
     #[arg(long, hide = true, value_name = "PID")]
     parent: Option<i32>,
 }
@@ -97,14 +97,14 @@ pub struct JoinArgs {
 /// The subcommands of `caucus config` that concern a server's configuration.
 #[derive(Debug, clap::Subcommand)]
 pub enum ConfigCommand {
-    /// Print the server's reference file: every field with its default and what it does.
+    /// Print the server's reference configuration, with the default and a description of every field.
     Reference,
-    /// Check what `caucus server` would run with, and print it.
+    /// Validate and print the configuration that `caucus server` would use.
     #[command(after_help = "Example:\n  caucus config check --config caucus.toml")]
     Check(ConfigArgs),
 }
 
-/// Runs a node until it is told to stop.
+/// Runs a node until it receives a stop signal.
 pub fn run(args: Args) -> Result<(), Fatal> {
     if let Some(parent) = args.parent {
         end_with(parent)?;
@@ -112,7 +112,7 @@ pub fn run(args: Args) -> Result<(), Fatal> {
     serve(layers(args.config)?)
 }
 
-/// Runs a node that has no number yet and finds the cluster through others.
+/// Runs a node that discovers the cluster through seed nodes and has its ID assigned.
 pub fn join(args: JoinArgs) -> Result<(), Fatal> {
     if let Some(parent) = args.parent {
         end_with(parent)?;
@@ -133,12 +133,12 @@ pub fn config(command: ConfigCommand) -> Result<(), Fatal> {
     }
 }
 
-/// Prints the reference.
+/// Prints the reference configuration.
 fn reference() -> Result<(), Fatal> {
     print_bytes(config::REFERENCE.as_bytes())
 }
 
-/// Prints what a server would run with.
+/// Validates and prints the effective configuration.
 fn check(args: ConfigArgs) -> Result<(), Fatal> {
     let (config, warnings) = layers(args)?.check_with_warnings()?;
     for warning in warnings {
@@ -167,11 +167,11 @@ fn layers(args: ConfigArgs) -> Result<Layers, config::Error> {
     Ok(layers)
 }
 
-/// Files that a node has open beside the connections of its clients: the storage's, links to peers, and some more.
+/// The file descriptors that a node needs in addition to client connections: for storage, peer links and a few others.
 pub(crate) const OTHER_FILES: u64 = 2048;
 
-/// Lets the node open as many files as it may. A storage that can't open one stops the node, so connections must never
-/// take what it needs.
+/// Raises the open file limit to the hard limit. The node stops if the storage engine cannot open a file, so
+/// connections must never exhaust the descriptors.
 fn raise_file_limit(connections_max: usize) {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
@@ -179,14 +179,15 @@ fn raise_file_limit(connections_max: usize) {
         ..limit
     };
     if let Err(error) = setrlimit(Resource::Nofile, raised) {
-        tracing::warn!(%error, "the limit of open files cannot be raised");
+        tracing::warn!(%error, "failed to raise the open file limit");
     }
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     if files < connections_max as u64 + OTHER_FILES {
         tracing::warn!(
             files,
             connections_max,
-            "too few files may be opened for http.connections_max: raise the one (ulimit -n) or lower the other"
+            "the open file limit is too low for http.connections_max: raise the limit (ulimit -n) or \
+             lower the setting"
         );
     }
 }
@@ -208,13 +209,13 @@ fn serve(layers: Layers) -> Result<(), Fatal> {
         tokio::spawn(supervisor::show_life());
         Ok(node::run(config, stop).await?)
     }) as BoxFuture<'_, Result<(), Fatal>>);
-    // Dropping the runtime would wait for ever for a backup that is blocked on a hung file server.
+    // Dropping the runtime would wait forever for a backup that is blocked on a hung file server.
     runtime.shutdown_timeout(std::time::Duration::from_secs(10));
     ended
 }
 
-/// SIGTERM lets the node leave: its leads first, then its clients. SIGINT stops it in good order without that. The second
-/// signal ends the process.
+/// Installs the signal handlers. SIGTERM drains the node: it transfers leaderships, then drains clients. SIGINT shuts
+/// down cleanly without draining. A second signal exits immediately.
 fn stop_on_signal(stop: node::Stop) -> std::io::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -233,12 +234,12 @@ fn stop_on_signal(stop: node::Stop) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Asks the system to kill this process when its parent is gone, however that ended.
+/// Makes the kernel kill this process when its parent exits for any reason.
 pub(crate) fn end_with(parent: i32) -> Result<(), Fatal> {
     set_parent_process_death_signal(Some(Signal::KILL)).map_err(Fatal::failed)?;
-    // It may have ended before it was asked for.
+    // The parent may have exited before the death signal was set.
     match getppid() == Pid::from_raw(parent) {
         true => Ok(()),
-        false => Err(Fatal::failed("the process that started this node is gone")),
+        false => Err(Fatal::failed("the parent process of this node has exited")),
     }
 }

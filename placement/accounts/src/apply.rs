@@ -1,4 +1,4 @@
-//! The one door.
+//! Applies changes: the only way to modify users, roles and quotas.
 
 use std::sync::Arc;
 
@@ -8,15 +8,15 @@ use crate::{
     Role, RoleOf, Settled, User,
 };
 
-/// The longest name of a user or a role.
+/// The maximum length of a user or role name.
 pub const NAME_BYTES_MAX: usize = 255;
-/// Users of a cluster.
+/// The maximum number of users in a cluster.
 pub const USERS_MAX: usize = 100_000;
-/// Roles of a cluster.
+/// The maximum number of roles in a cluster.
 pub const ROLES_MAX: usize = 10_000;
-/// Permissions of a role.
+/// The maximum number of permissions per role.
 pub const PERMISSIONS_MAX: usize = 1_000;
-/// Prefixes with a quota.
+/// The maximum number of prefixes with a quota.
 pub const QUOTAS_MAX: usize = 100;
 
 /// The format in which roles are stored.
@@ -28,51 +28,51 @@ pub enum RoleFormat {
     WithPrivileges,
 }
 
-/// A reason to change nothing.
+/// The reason why a change was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// Neither empty nor too long, and one line.
-    #[error("a name has 1 to 255 bytes and no control characters")]
+    /// The name is empty, is too long or contains control characters.
+    #[error("a name must have 1 to 255 bytes and no control characters")]
     BadName,
-    /// It is there already.
-    #[error("there is a user of this name already")]
+    /// The user already exists.
+    #[error("the user already exists")]
     UserExists,
-    /// It isn't there.
-    #[error("there is no such user")]
+    /// The user does not exist.
+    #[error("no such user")]
     NoUser,
-    /// It is there already.
-    #[error("there is a role of this name already")]
+    /// The role already exists.
+    #[error("the role already exists")]
     RoleExists,
-    /// It isn't there.
-    #[error("there is no such role")]
+    /// The role does not exist.
+    #[error("no such role")]
     NoRole,
-    /// The user doesn't have it.
-    #[error("the user doesn't have this role")]
+    /// The role is not granted to the user.
+    #[error("the role is not granted to the user")]
     NotGranted,
-    /// The role has none for exactly this range.
+    /// The role has no permission for exactly this range.
     #[error("the role has no permission for exactly this range")]
     NotPermitted,
-    /// Nobody could change anything afterwards.
-    #[error("there has to be a user `root` first")]
+    /// Enabling authentication without a `root` user would lock out all administrators.
+    #[error("create the user `root` before enabling authentication")]
     NoRootUser,
-    /// The same.
-    #[error("the user `root` has to have the role `root` first")]
+    /// Enabling authentication while `root` lacks the `root` role would lock out all administrators.
+    #[error("grant the role `root` to the user `root` before enabling authentication")]
     NoRootRole,
-    /// The same.
-    #[error("while rights are checked, the user `root` and its role `root` have to stay")]
+    /// The change would remove the `root` user or its `root` role while authentication is enabled.
+    #[error("cannot remove the user `root` or its role `root` while authentication is enabled")]
     RootStays,
-    /// No key, or an end before the beginning.
-    #[error("the range has no keys")]
+    /// The key is empty, or the range end is not after its start.
+    #[error("the key range is empty")]
     EmptyRange,
-    /// See the limits of this crate.
+    /// The change would exceed the maximum number of users, roles, permissions or quotas.
     #[error(
-        "there are too many: at most 100,000 users, 10,000 roles, 1,000 permissions of a role, and 100 quotas"
+        "limit exceeded: at most 100,000 users, 10,000 roles, 1,000 permissions per role and 100 quotas"
     )]
     TooMany,
 }
 
 impl Refusal {
-    /// All of them.
+    /// All variants.
     pub const ALL: [Refusal; 12] = [
         Refusal::BadName,
         Refusal::UserExists,
@@ -88,7 +88,7 @@ impl Refusal {
         Refusal::TooMany,
     ];
 
-    /// The word that programs rely on.
+    /// Returns the stable, machine-readable error code.
     pub fn word(self) -> &'static str {
         match self {
             Refusal::BadName => "bad_name",
@@ -108,11 +108,11 @@ impl Refusal {
 }
 
 impl Accounts {
-    /// Applies a change; whether anything is other than before.
+    /// Applies a change and returns whether the state changed.
     ///
     /// # Errors
     ///
-    /// Nothing was changed, and why.
+    /// Returns the reason for rejecting the change. The state is unchanged.
     pub fn apply(&mut self, change: Change) -> Result<bool, Refusal> {
         self.apply_in(RoleFormat::WithPrivileges, change)
     }
@@ -121,7 +121,7 @@ impl Accounts {
     ///
     /// # Errors
     ///
-    /// The reason why nothing was changed.
+    /// Returns the reason for rejecting the change. The state is unchanged.
     pub fn apply_in(&mut self, format: RoleFormat, change: Change) -> Result<bool, Refusal> {
         let version = self.head.version + 1;
         let has_changed = match change {
@@ -140,7 +140,7 @@ impl Accounts {
             Change::AddUser(user) => self.add_user(user, version)?,
             Change::SetPassword(NewUser { name, password }) => {
                 let mut user = self.user(&name).ok_or(Refusal::NoUser)?.clone();
-                // Who comes with a certificate keeps to that.
+                // A certificate-only user does not get a password.
                 if !user.password.is_empty() {
                     user.password = password;
                 }
@@ -311,7 +311,7 @@ impl Accounts {
         Ok(true)
     }
 
-    /// The role `root` needs no record: nothing is to be said of it.
+    /// The role `root` is built in and needs no record.
     fn can_be_granted(&self, role: &str) -> bool {
         role == ROOT || self.role(role).is_some()
     }
@@ -352,7 +352,7 @@ impl Accounts {
         Ok(true)
     }
 
-    /// The part of a name, to be changed.
+    /// Returns the bucket that holds `name` for modification, and marks it as changed at `version`.
     fn part(&mut self, name: &str, version: u64) -> &mut Part {
         let part = Arc::make_mut(&mut self.parts[part_of(name)]);
         part.version = version;
@@ -372,7 +372,7 @@ fn check_name(name: &str) -> Result<(), Refusal> {
     }
 }
 
-/// The permission takes the place of the one for the same range.
+/// Adds a permission to the role, replacing any permission for the same range.
 fn permit(role: &mut Role, permission: Permission) -> Result<(), Refusal> {
     let Permission { key, range_end, .. } = &permission;
     let is_open = range_end[..] == [0];

@@ -1,4 +1,4 @@
-//! Changes of the accounts, as they stand in the log.
+//! Account changes, as stored in the Raft log.
 
 use std::fmt;
 
@@ -7,10 +7,10 @@ use prost::{Message, Oneof};
 
 use crate::{Permission, Quota, Role};
 
-/// A change, as it is sent.
+/// The protobuf envelope of a change.
 #[derive(Clone, PartialEq, Message)]
 pub struct Changing {
-    /// `None`: one that a later release knows.
+    /// `None` if the change comes from a later release and is unknown to this one.
     #[prost(
         oneof = "Change",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
@@ -18,119 +18,119 @@ pub struct Changing {
     pub change: Option<Change>,
 }
 
-/// One change.
+/// A change to users, roles, quotas or the authentication setting.
 #[derive(Clone, PartialEq, Eq, Oneof)]
 #[prost(skip_debug)]
 pub enum Change {
-    /// Rights count from now on; with the secret that signs tokens.
+    /// Enables authentication, with the secret that signs tokens.
     #[prost(bytes = "bytes", tag = "1")]
     TurnOn(Bytes),
-    /// They don't any more.
+    /// Disables authentication.
     #[prost(message, tag = "2")]
     TurnOff(()),
-    /// A user that there isn't yet.
+    /// Creates a user that does not exist yet.
     #[prost(message, tag = "3")]
     AddUser(NewUser),
-    /// Another password.
+    /// Changes a user's password.
     #[prost(message, tag = "4")]
     SetPassword(NewUser),
-    /// A user as it is to be, whether there is one or not.
+    /// Creates or replaces a user.
     #[prost(message, tag = "5")]
     SetUser(Settled),
-    /// By name.
+    /// Deletes the named user.
     #[prost(string, tag = "6")]
     DeleteUser(String),
-    /// Nothing, if the user has it.
+    /// Grants a role to a user. A no-op if the user already has the role.
     #[prost(message, tag = "7")]
     GrantRole(RoleOf),
-    /// See [`RoleOf`].
+    /// Revokes a role from a user.
     #[prost(message, tag = "8")]
     RevokeRole(RoleOf),
-    /// A role that there isn't yet, by name.
+    /// Creates the named role, which must not exist yet.
     #[prost(string, tag = "9")]
     AddRole(String),
-    /// A role as it is to be, whether there is one or not.
+    /// Creates or replaces a role.
     #[prost(message, tag = "10")]
     SetRole(NewRole),
-    /// By name; all who have it lose it.
+    /// Deletes the named role and revokes it from all users.
     #[prost(string, tag = "11")]
     DeleteRole(String),
-    /// In the place of the one that the role has for the same range.
+    /// Grants a permission to a role, replacing any permission for the same range.
     #[prost(message, tag = "12")]
     Permit(Permission),
-    /// See [`Forbidden`].
+    /// Revokes a permission from a role.
     #[prost(message, tag = "13")]
     Forbid(Forbidden),
-    /// In the place of the one for the same prefix; one without limits takes it away.
+    /// Sets the quota on a prefix. A quota without limits removes the existing one.
     #[prost(message, tag = "14")]
     SetQuota(Quota),
 }
 
-/// A user and the hash of a password.
+/// A user name and a password hash.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[prost(skip_debug)]
 pub struct NewUser {
-    /// See [`NAME_BYTES_MAX`](crate::NAME_BYTES_MAX).
+    /// The user name, at most [`NAME_BYTES_MAX`](crate::NAME_BYTES_MAX) bytes.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// Empty: no password.
+    /// The password hash, or empty for no password.
     #[prost(string, tag = "2")]
     pub password: String,
 }
 
-/// See [`Change::SetUser`].
+/// The desired state of a user, for [`Change::SetUser`].
 #[derive(Clone, PartialEq, Eq, Message)]
 #[prost(skip_debug)]
 pub struct Settled {
-    /// The user.
+    /// The user name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// The hash of a new password; `None`: as before.
+    /// The hash of the new password. `None` keeps the current password.
     #[prost(string, optional, tag = "2")]
     pub password: Option<String>,
-    /// All that the user is to have.
+    /// The complete list of the user's roles.
     #[prost(string, repeated, tag = "3")]
     pub roles: Vec<String>,
 }
 
-/// A role of a user.
+/// A role to grant to or revoke from a user.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct RoleOf {
-    /// The user.
+    /// The user name.
     #[prost(string, tag = "1")]
     pub user: String,
-    /// The role.
+    /// The role name.
     #[prost(string, tag = "2")]
     pub role: String,
 }
 
-/// See [`Change::SetRole`].
+/// The desired state of a role, for [`Change::SetRole`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct NewRole {
-    /// Its name.
+    /// The role name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// All of it.
+    /// The complete definition of the role.
     #[prost(message, optional, tag = "2")]
     pub role: Option<Role>,
 }
 
-/// A permission that a role has no more: the one with exactly this range.
+/// A permission to revoke from a role, identified by its exact range.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Forbidden {
-    /// The role.
+    /// The role name.
     #[prost(string, tag = "1")]
     pub role: String,
-    /// As in [`Permission`].
+    /// The key or range start, as in [`Permission`].
     #[prost(bytes = "bytes", tag = "2")]
     pub key: Bytes,
-    /// The same.
+    /// The range end, as in `Permission`.
     #[prost(bytes = "bytes", tag = "3")]
     pub range_end: Bytes,
 }
 
 impl Change {
-    /// Its name and whom it is about, without secrets.
+    /// Returns the operation name and its target, without secrets.
     pub fn told(&self) -> (&'static str, &str) {
         match self {
             Change::TurnOn(_) => ("auth_enable", ""),
@@ -148,7 +148,7 @@ impl Change {
             Change::Forbid(forbidden) => ("role_revoke_permission", &forbidden.role),
             Change::SetQuota(quota) => {
                 let prefix = str::from_utf8(&quota.prefix);
-                ("quota_set", prefix.unwrap_or("a prefix that isn't text"))
+                ("quota_set", prefix.unwrap_or("a non-UTF-8 prefix"))
             }
         }
     }

@@ -1,9 +1,9 @@
-//! Users, their roles, what these may do, and how much.
+//! Users, roles, permissions, limits and quotas.
 //!
 //! ```text
-//!  Change ──▶ Accounts::apply          in the placement group, on all replicas alike
-//!                 │ News
-//!                 ╰──▶ Accounts::take  on each node ──▶ Rights of a user
+//!  Change ──▶ Accounts::apply          in the placement group, on every replica
+//!                 │ delta
+//!                 ╰──▶ Accounts::take  on each node ──▶ a user's permissions
 //! ```
 //!
 //! ```
@@ -16,16 +16,16 @@
 //! accounts.apply(Change::AddUser(NewUser { name: "ann".to_owned(), password: String::new() }))?;
 //! accounts.apply(Change::GrantRole(RoleOf { user: "ann".to_owned(), role: role() }))?;
 //!
-//! let rights = accounts.rights("ann").expect("she is there");
-//! assert!(rights.may(Access::Read, b"/app/a"));
-//! assert!(!rights.may(Access::Write, b"/app/a"));
-//! # Ok::<(), caucus_accounts::Refusal>(())
+//! let permissions = accounts.rights("ann").expect("the user exists");
+//! assert!(permissions.may(Access::Read, b"/app/a"));
+//! assert!(!permissions.may(Access::Write, b"/app/a"));
+//! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! Rules and errors are those of etcd's store of users. Pure: no clock, IO or randomness. Passwords come in as hashes, and
-//! neither they nor the secret are shown by `Debug`.
+//! The rules and errors match etcd's auth store. The crate is pure: no clock, IO or randomness. Passwords arrive as
+//! hashes, and `Debug` prints neither the hashes nor the token secret.
 //!
-//! Deliberately absent: who somebody is (the frontend checks passwords, tokens and certificates).
+//! Authentication is out of scope: the frontend verifies passwords, tokens and certificates.
 
 mod apply;
 mod change;
@@ -42,5 +42,5 @@ pub use change::{Change, Changing, Forbidden, NewRole, NewUser, RoleOf, Settled}
 pub use rights::Rights;
 pub use state::{Access, Accounts, Duty, Limits, News, Permission, Quota, Role, User};
 
-/// The user and the role that may do everything.
+/// The name of the superuser and of its role.
 pub const ROOT: &str = "root";

@@ -1,10 +1,10 @@
-//! All that a user may do, by all roles together.
+//! The effective permissions of a user: the union of all its roles.
 
 use bytes::Bytes;
 
 use crate::{Access, Accounts, Duty, Limits, Permission, ROOT};
 
-/// See [`Accounts::rights`].
+/// A user's effective permissions, as computed by [`Accounts::rights`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rights {
     since: u64,
@@ -16,12 +16,12 @@ pub struct Rights {
     write: Spans,
 }
 
-/// Ranges in order, none of which touches another: from a key to before another one, or to the end.
+/// Sorted ranges that neither overlap nor touch. Each end is exclusive; `None` means unbounded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Spans(Vec<(Bytes, Option<Bytes>)>);
 
 impl Accounts {
-    /// What a user may do; `None`: there is no such user.
+    /// Returns a user's effective permissions, or `None` if the user does not exist.
     pub fn rights(&self, user: &str) -> Option<Rights> {
         let user = self.user(user)?;
         let roles = user.roles.iter().filter_map(|name| self.role(name));
@@ -57,7 +57,7 @@ impl Accounts {
 }
 
 impl Limits {
-    /// What stays within both.
+    /// Returns the stricter value of each limit.
     fn and(self, other: Limits) -> Limits {
         let lower = |one: u32, other: u32| match (one, other) {
             (0, limit) | (limit, 0) => limit,
@@ -82,37 +82,37 @@ fn span(permission: &Permission) -> (Bytes, Option<Bytes>) {
 }
 
 impl Rights {
-    /// See [`User::since`](crate::User::since).
+    /// Returns the user's credential version; see [`User::since`](crate::User::since).
     pub fn since(&self) -> u64 {
         self.since
     }
 
-    /// Whether it is everything.
+    /// Whether the user has the `root` role.
     pub fn is_root(&self) -> bool {
         self.is_root
     }
 
-    /// The lowest of all roles; none for who may do everything.
+    /// Returns the strictest limits among the user's roles. A user with the `root` role has no limits.
     pub fn limits(&self) -> Limits {
         self.limits
     }
 
-    /// Whether a duty is among them.
+    /// Whether the user has at least this privilege.
     pub fn has(&self, duty: Duty) -> bool {
         self.duty >= duty
     }
 
-    /// Whether the user may compact history. The duty `admin` implies it, because a restore compacts.
+    /// Whether the user may compact history. The `admin` privilege implies this, because a restore compacts.
     pub fn compacts(&self) -> bool {
         self.compacts || self.has(Duty::Admin)
     }
 
-    /// Whether this is allowed with a key.
+    /// Whether the user has this access to `key`.
     pub fn may(&self, access: Access, key: &[u8]) -> bool {
         self.all(access, |spans| spans.has(key))
     }
 
-    /// Whether this is allowed with all keys from `start` to before `end`, which is empty if there is none.
+    /// Whether the user has this access to every key in `[start, end)`. An empty `end` means unbounded.
     pub fn may_all(&self, access: Access, start: &[u8], end: &[u8]) -> bool {
         self.all(access, |spans| spans.have(start, end))
     }
@@ -133,7 +133,7 @@ impl Spans {
         let mut joined: Vec<(Bytes, Option<Bytes>)> = Vec::with_capacity(spans.len());
         for (start, end) in spans {
             match joined.last_mut() {
-                // It begins in the one before, or right after it.
+                // The range overlaps or adjoins the previous one.
                 Some((_, last)) if last.as_ref().is_none_or(|last| start <= *last) => {
                     *last = match (last.take(), end) {
                         (Some(last), Some(end)) => Some(last.max(end)),
@@ -146,7 +146,7 @@ impl Spans {
         Spans(joined)
     }
 
-    /// The range that a key may be in.
+    /// Returns the range that contains `key`.
     fn at(&self, key: &[u8]) -> Option<&(Bytes, Option<Bytes>)> {
         let after = self.0.partition_point(|(start, _)| start[..] <= *key);
         let span = self.0.get(after.checked_sub(1)?)?;
@@ -159,7 +159,7 @@ impl Spans {
     }
 
     fn have(&self, start: &[u8], end: &[u8]) -> bool {
-        // No key is before this one.
+        // A single zero byte is the smallest valid key.
         let start = if start.is_empty() { &[0][..] } else { start };
         self.at(start).is_some_and(|(_, last)| match last {
             None => true,

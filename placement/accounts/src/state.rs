@@ -1,4 +1,4 @@
-//! The accounts as they are stored and sent.
+//! The stored and transmitted form of the accounts.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,55 +8,55 @@ use bytes::Bytes;
 use prost::{Enumeration, Message};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Accounts are written and sent in so many parts, and only those that have changed: ten thousand users are a megabyte or two.
-/// For ever, as is the hash that gives each name its part.
+/// The number of hash buckets. Only changed buckets are written and sent, because 10,000 users take 1 to 2 MB. This
+/// number and the hash that assigns names to buckets must never change.
 pub(crate) const PARTS: usize = 64;
 
-/// What a permission lets somebody do; the numbers are etcd's.
+/// The access that a permission grants. The numbers match etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
 pub enum Access {
-    /// See keys, and that there are none.
+    /// Read keys, including their absence.
     Read = 0,
-    /// Change and delete them.
+    /// Write and delete keys.
     Write = 1,
-    /// Both.
+    /// Read and write.
     ReadWrite = 2,
 }
 
-/// What a role lets somebody do besides reading and writing keys; each includes those before it.
+/// A role's privilege beyond key access. Each level includes the lower ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub enum Duty {
-    /// Nothing.
+    /// No privilege.
     None = 0,
-    /// See the state of the cluster.
+    /// Read the cluster status.
     Status = 1,
-    /// Change the cluster: nodes, groups, and what is where.
+    /// Change the cluster's nodes, groups and data placement.
     Rebalance = 2,
-    /// Change users and roles.
+    /// Manage users and roles.
     Admin = 3,
 }
 
-/// The right to a key or a range of keys.
+/// A permission on a key or a key range.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Permission {
-    /// The role that has it; empty where that is clear.
+    /// The role that has the permission. Empty when stored inside the role.
     #[prost(string, tag = "1")]
     pub role: String,
-    /// The key, or where the range begins.
+    /// The key, or the start of the range.
     #[prost(bytes = "bytes", tag = "2")]
     pub key: Bytes,
-    /// Empty: the key alone. One zero byte: all keys from there. Else the first key after the range.
+    /// The exclusive end of the range. Empty means only `key`; a single zero byte means all keys from `key` on.
     #[prost(bytes = "bytes", tag = "3")]
     pub range_end: Bytes,
-    /// See [`Access`].
+    /// The granted [`Access`].
     #[prost(enumeration = "Access", tag = "4")]
     pub access: i32,
 }
 
 impl Permission {
-    /// Of a role, for all keys with a prefix.
+    /// Returns a permission for `role` on all keys with a prefix.
     pub fn below(role: &str, prefix: &[u8], access: Access) -> Permission {
         let mut end = prefix.to_vec();
         while end.last() == Some(&0xff) {
@@ -82,13 +82,13 @@ impl Permission {
 #[derive(Clone, PartialEq, Eq, Message)]
 #[prost(skip_debug)]
 pub struct User {
-    /// The hash of the password; empty: there is none, and the user comes with a certificate.
+    /// The password hash. Empty for a user that authenticates only with a certificate.
     #[prost(string, tag = "1")]
     pub password: String,
-    /// The version at which the user got this password, or came to be: tokens from before are void.
+    /// The accounts version at which the user was created or the password last changed. Older tokens are invalid.
     #[prost(uint64, tag = "2")]
     pub since: u64,
-    /// Roles, in order.
+    /// The user's roles, sorted.
     #[prost(string, repeated, tag = "3")]
     pub roles: Vec<String>,
 }
@@ -105,13 +105,13 @@ impl fmt::Debug for User {
 /// A role.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Role {
-    /// In the order of their keys, no range twice.
+    /// The permissions, sorted by key, with at most one per range.
     #[prost(message, repeated, tag = "1")]
     pub permissions: Vec<Permission>,
-    /// See [`Duty`].
+    /// The role's privilege, a [`Duty`].
     #[prost(enumeration = "Duty", tag = "2")]
     pub duty: i32,
-    /// For each user who has it.
+    /// The limits that apply to each user with this role.
     #[prost(message, optional, tag = "3")]
     pub limits: Option<Limits>,
     /// The compaction privilege. `None` in a stored role: the role predates the privilege, see [`Role::compacts`]. `None` in
@@ -133,38 +133,38 @@ impl Role {
     }
 }
 
-/// The most that one user gets at one node; 0: as much as there is.
+/// Limits per user and node. 0 means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Limits {
-    /// Requests a second.
+    /// The maximum number of requests per second.
     #[prost(uint32, tag = "1")]
     pub requests: u32,
-    /// Open watches.
+    /// The maximum number of open watches.
     #[prost(uint32, tag = "2")]
     pub watches: u32,
-    /// Leases that live.
+    /// The maximum number of live leases.
     #[prost(uint32, tag = "3")]
     pub leases: u32,
 }
 
-/// The most that there may be below a prefix, whoever writes it; 0: as much as fits.
+/// A storage quota on a prefix, shared by all users. A limit of 0 means unlimited.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Quota {
-    /// Of the keys that it is for.
+    /// The key prefix that the quota applies to.
     #[prost(bytes = "bytes", tag = "1")]
     pub prefix: Bytes,
-    /// Keys.
+    /// The maximum number of keys.
     #[prost(uint64, tag = "2")]
     pub keys: u64,
-    /// Of keys and values, without what they were before.
+    /// The maximum size of keys and values, excluding history.
     #[prost(uint64, tag = "3")]
     pub bytes: u64,
 }
 
-/// Users and roles whose names have the same hash.
+/// The users and roles whose names hash to the same bucket.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Part {
-    /// The version of its last change.
+    /// The accounts version at the bucket's last change.
     #[prost(uint64, tag = "1")]
     pub(crate) version: u64,
     #[prost(btree_map = "string, message", tag = "2")]
@@ -173,19 +173,19 @@ pub(crate) struct Part {
     pub(crate) roles: BTreeMap<String, Role>,
 }
 
-/// All but users and roles.
+/// All account state except users and roles.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[prost(skip_debug)]
 pub(crate) struct Head {
-    /// Rises with each change.
+    /// Increases with each change.
     #[prost(uint64, tag = "1")]
     pub(crate) version: u64,
     #[prost(bool, tag = "2")]
     pub(crate) is_on: bool,
-    /// Signs tokens.
+    /// The secret that signs tokens.
     #[prost(bytes = "bytes", tag = "3")]
     pub(crate) secret: Bytes,
-    /// In the order of their prefixes, none twice.
+    /// The quotas, sorted by prefix, with at most one per prefix.
     #[prost(message, repeated, tag = "4")]
     pub(crate) quotas: Vec<Quota>,
 }
@@ -196,7 +196,7 @@ impl fmt::Debug for Head {
     }
 }
 
-/// What has changed since a version.
+/// The changes to the accounts since some version.
 #[derive(Clone, PartialEq, Message)]
 pub struct News {
     #[prost(message, optional, tag = "1")]
@@ -206,13 +206,13 @@ pub struct News {
 }
 
 impl News {
-    /// The version that they lead to.
+    /// Returns the accounts version after these changes.
     pub fn version(&self) -> u64 {
         self.head.as_ref().map_or(0, |head| head.version)
     }
 }
 
-/// Users and roles, and whether they count. Clones share what hasn't changed.
+/// Users, roles, quotas and the authentication setting. Clones share unchanged buckets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Accounts {
     pub(crate) head: Head,
@@ -228,50 +228,50 @@ impl Default for Accounts {
     }
 }
 
-/// The part of a name.
+/// Returns the bucket index of a name.
 pub(crate) fn part_of(name: &str) -> usize {
     (xxh3_64(name.as_bytes()) % PARTS as u64) as usize
 }
 
 impl Accounts {
-    /// Rises with each change; 0: there never was any.
+    /// Returns the version, which starts at 0 and increases with each change.
     pub fn version(&self) -> u64 {
         self.head.version
     }
 
-    /// Whether rights are checked.
+    /// Whether authentication is enabled.
     pub fn is_on(&self) -> bool {
         self.head.is_on
     }
 
-    /// What tokens are signed with: another one each time that it is switched on.
+    /// Returns the secret that signs tokens. The secret changes each time authentication is enabled.
     pub fn secret(&self) -> &Bytes {
         &self.head.secret
     }
 
-    /// What there may be below prefixes, in their order.
+    /// Returns the quotas, sorted by prefix.
     pub fn quotas(&self) -> &[Quota] {
         &self.head.quotas
     }
 
-    /// A user.
+    /// Looks up a user by name.
     pub fn user(&self, name: &str) -> Option<&User> {
         self.parts[part_of(name)].users.get(name)
     }
 
-    /// A role.
+    /// Looks up a role by name.
     pub fn role(&self, name: &str) -> Option<&Role> {
         self.parts[part_of(name)].roles.get(name)
     }
 
-    /// The names of all users, in order.
+    /// Returns all user names, sorted.
     pub fn users(&self) -> Vec<&str> {
         let mut names: Vec<&str> = self.all_users().map(|(name, _)| name).collect();
         names.sort_unstable();
         names
     }
 
-    /// The names of all roles, in order.
+    /// Returns all role names, sorted.
     pub fn roles(&self) -> Vec<&str> {
         let names = self.parts.iter().flat_map(|part| part.roles.keys());
         let mut names: Vec<&str> = names.map(String::as_str).collect();
@@ -284,7 +284,7 @@ impl Accounts {
         users.map(|(name, user)| (name.as_str(), user))
     }
 
-    /// What has changed since a version; 0: everything.
+    /// Returns the changes since a version, or the full state for version 0.
     pub fn news(&self, since: u64) -> News {
         let parts = self.parts.iter().enumerate();
         let changed = parts.filter(|(_, part)| part.version > since);
@@ -296,7 +296,7 @@ impl Accounts {
         }
     }
 
-    /// Takes over what has changed since [`version`](Self::version).
+    /// Applies the changes since [`version`](Self::version).
     pub fn take(&mut self, news: News) {
         self.head = news.head.unwrap_or_default();
         for (number, part) in news.parts {
@@ -306,7 +306,7 @@ impl Accounts {
         }
     }
 
-    /// The records that have changed since a version, by numbers from 0 to [`RECORDS`](Self::RECORDS).
+    /// Returns the storage records that changed since a version. Record numbers are below [`RECORDS`](Self::RECORDS).
     pub fn records(&self, since: u64) -> Vec<(u8, Bytes)> {
         let head = (0, self.head.encode_to_vec().into());
         let parts = self.parts.iter().enumerate();
@@ -315,10 +315,10 @@ impl Accounts {
         std::iter::once(head).chain(parts).collect()
     }
 
-    /// How many records there are at most.
+    /// The maximum number of storage records.
     pub const RECORDS: u8 = PARTS as u8 + 1;
 
-    /// Reads what [`records`](Self::records) gave; errors if one can't be read.
+    /// Decodes the output of [`records`](Self::records). Fails if a record is malformed.
     pub fn read(
         records: impl Iterator<Item = (u8, Bytes)>,
     ) -> Result<Accounts, prost::DecodeError> {

@@ -19,7 +19,7 @@ fn role_of(user: &str, role: &str) -> RoleOf {
     }
 }
 
-/// With `root`, and rights that count.
+/// Returns accounts with a `root` user and authentication enabled.
 fn guarded() -> Accounts {
     let mut accounts = Accounts::default();
     let first = [
@@ -34,7 +34,7 @@ fn guarded() -> Accounts {
 }
 
 #[test]
-fn somebody_can_always_change_them() {
+fn root_cannot_be_locked_out() {
     let mut accounts = Accounts::default();
     let on = || Change::TurnOn("secret".into());
     assert_eq!(accounts.apply(on()), Err(Refusal::NoRootUser));
@@ -57,7 +57,7 @@ fn somebody_can_always_change_them() {
 }
 
 #[test]
-fn the_lowest_limit_of_all_roles_counts_and_none_for_root() {
+fn strictest_role_limit_applies_except_to_root() {
     let mut accounts = guarded();
     let limits = |requests, watches| Limits {
         requests,
@@ -89,7 +89,7 @@ fn the_lowest_limit_of_all_roles_counts_and_none_for_root() {
 }
 
 #[test]
-fn a_prefix_has_one_quota_until_it_has_none() {
+fn quota_is_set_replaced_and_removed() {
     let mut accounts = Accounts::default();
     let mut set = |prefix: &'static str, keys| {
         let quota = Quota {
@@ -110,7 +110,7 @@ fn a_prefix_has_one_quota_until_it_has_none() {
 }
 
 #[test]
-fn a_role_that_goes_goes_from_all() {
+fn deleting_a_role_revokes_it_from_all_users() {
     let mut accounts = guarded();
     accounts.apply(Change::AddRole("r".to_owned())).unwrap();
     for user in ["a", "b", "c"] {
@@ -132,7 +132,7 @@ fn a_role_that_goes_goes_from_all() {
 }
 
 #[test]
-fn another_password_ends_what_the_old_one_opened() {
+fn password_change_invalidates_older_tokens() {
     let mut accounts = guarded();
     accounts.apply(Change::AddUser(named("a"))).unwrap();
     let since = accounts.user("a").unwrap().since;
@@ -145,7 +145,7 @@ fn another_password_ends_what_the_old_one_opened() {
 }
 
 #[test]
-fn nothing_secret_is_shown() {
+fn debug_output_omits_secrets() {
     let mut accounts = guarded();
     accounts.apply(Change::AddUser(named("a"))).unwrap();
     let change = Changing {
@@ -162,9 +162,9 @@ fn nothing_secret_is_shown() {
     );
 }
 
-/// Numbers and tags stand in logs and on disks: they are for ever.
+/// Field tags and enum numbers are persisted in logs and on disk, so they must never change.
 #[test]
-fn the_bytes_of_a_change_stay() {
+fn change_encoding_is_stable() {
     let permit = Permission::below("r", b"/a/", Access::ReadWrite);
     let changing = |change| {
         Changing {
@@ -215,7 +215,7 @@ fn change() -> impl Strategy<Value = Change> {
     ]
 }
 
-/// All keys that these tests know.
+/// Returns all keys that these tests check.
 fn keys() -> Vec<Bytes> {
     let mut keys = vec![Bytes::new()];
     for length in 1..=3_u32 {
@@ -235,9 +235,9 @@ proptest! {
         ..ProptestConfig::with_cases(128)
     })]
 
-    /// A range may be read if each of its keys may, by one permission or another.
+    /// A range is accessible only if some permission covers each of its keys.
     #[test]
-    fn rights_are_those_of_the_permissions(permissions in vec(permission(), 0..6), start in key(), end in key()) {
+    fn effective_permissions_match_granted_permissions(permissions in vec(permission(), 0..6), start in key(), end in key()) {
         let mut accounts = guarded();
         accounts.apply(Change::AddUser(named("u"))).unwrap();
         accounts.apply(Change::AddRole("r".to_owned())).unwrap();
@@ -264,7 +264,7 @@ proptest! {
             for key in keys().iter().skip(1) {
                 prop_assert_eq!(rights.may(access, key), has(access, key), "{:?}", key);
             }
-            // Keys of the range that are longer than those that are looked at here are between them.
+            // Longer keys in the range sort between the keys checked here.
             if end.is_empty() || start < end {
                 let keys = keys();
                 let mut within = keys.iter().filter(|key| !key.is_empty())
@@ -277,9 +277,9 @@ proptest! {
         }
     }
 
-    /// Whoever hears only what has changed, and whoever reads what is stored, has the same.
+    /// Applying deltas and decoding the stored records both reproduce the accounts.
     #[test]
-    fn news_and_records_lead_to_the_same(changes in vec(change(), 1..30), hears in vec(any::<bool>(), 30)) {
+    fn deltas_and_records_reproduce_the_state(changes in vec(change(), 1..30), hears in vec(any::<bool>(), 30)) {
         let (mut accounts, mut heard) = (Accounts::default(), Accounts::default());
         let mut stored = std::collections::BTreeMap::new();
         for (change, hears) in changes.into_iter().zip(hears) {

@@ -1,13 +1,11 @@
-//! The frozen hash of the ring: xxh3-64 with a fixed seed, over explicit bytes.
+//! The ring's hash function: xxh3-64 with a fixed seed, over explicitly encoded bytes.
 //!
-//! **These bytes are for ever.** A key's vnode is a function of this file; to
-//! change anything here is to lose every key of every existing cluster. The
-//! golden vectors in `tests/golden.rs` pin it.
+//! **This encoding must never change.** This file determines each key's vnode, so any change makes the keys of every
+//! existing cluster unreachable. The golden vectors in `tests/golden.rs` pin it.
 //!
-//! Why newtypes: `Hash for [u8]` also writes the length as a native `usize`, and
-//! integers write native byte order, so derived hashes differ between machines.
-//! Every type that is hashed here calls [`Hasher::write`] exactly once with bytes
-//! that are spelt out.
+//! The hashed types are newtypes because derived hashes differ between machines: `Hash for [u8]` also writes the length
+//! as a native `usize`, and integers use native byte order. Every type hashed here calls [`Hasher::write`] exactly
+//! once, with explicit bytes.
 
 use std::hash::{BuildHasher, Hash, Hasher};
 
@@ -15,22 +13,22 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::Vnode;
 
-/// Names this file's seed and byte layout; travels with the cluster map, so that
-/// a process which computes differently refuses the map instead of misrouting.
+/// The version of the seed and byte layout. The cluster map carries it, so a process that hashes differently rejects
+/// the map instead of misrouting keys.
 pub const SEED_VERSION: u32 = 1;
 
 /// `caucus-1`, little-endian.
 const SEED: u64 = u64::from_le_bytes(*b"caucus-1");
 
-/// Keeps the hashes of ring points apart from those of ordinary routing keys.
+/// Separates the hash inputs of ring points from those of ordinary routing keys.
 const VNODE_TAG: [u8; 12] = *b"caucus-vnode";
 
 /// Builds the frozen hasher.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FrozenHash;
 
-/// The hasher behind [`FrozenHash`]. One `write` gives xxh3-64 of its bytes; a
-/// second one would be chained on the first.
+/// The hasher that [`FrozenHash`] builds. A single `write` yields the xxh3-64 of its bytes; a second `write` would use
+/// the first result as its seed.
 #[derive(Clone, Debug)]
 pub struct FrozenHasher(u64);
 
@@ -65,12 +63,12 @@ impl Hash for Point {
     }
 }
 
-/// The place of a vnode's point on the circle.
+/// Returns the position of a vnode's point on the ring.
 pub fn point(vnode: Vnode) -> u64 {
     FrozenHash.hash_one(Point(vnode))
 }
 
-/// The place of a routing key on the circle.
+/// Returns the position of a routing key on the ring.
 pub fn position(routing_key: &[u8]) -> u64 {
     let mut hasher = FrozenHash.build_hasher();
     hasher.write(routing_key);

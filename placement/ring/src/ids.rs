@@ -1,5 +1,4 @@
-//! The numbers that name things. Newtypes, so that no two of them can be
-//! swapped by accident.
+//! Identifier types. Each is a newtype, so that ids of different kinds cannot be mixed up.
 
 use std::fmt;
 use std::str::FromStr;
@@ -37,19 +36,19 @@ macro_rules! number {
 }
 
 number! {
-    /// A Raft group. [`GroupId::PLACEMENT`] is the placement group, which owns
-    /// no vnodes; data groups count from 1.
+    /// The id of a Raft group. [`GroupId::PLACEMENT`] is the placement group, which owns no vnodes; data group ids
+    /// start at 1.
     GroupId(u32)
 }
 
 number! {
-    /// A server process with its data directory. Counts from 1.
+    /// The id of a node: a server process with its data directory. Ids start at 1.
     NodeId(u32)
 }
 
 number! {
-    /// One member of one group on one node. Counts from 1 and is never used
-    /// twice in a cluster, also not after the replica is gone.
+    /// The id of a replica: one member of one group on one node. Ids start at 1 and are never reused in a cluster, even
+    /// after the replica is removed.
     ReplicaId(u64)
 }
 
@@ -64,7 +63,7 @@ number! {
 }
 
 number! {
-    /// The number of a change, one sequence for the whole cluster.
+    /// The sequence number of a change. The whole cluster shares one sequence.
     Revision(u64)
 }
 
@@ -74,26 +73,26 @@ impl GroupId {
 }
 
 impl Epoch {
-    /// The epoch after this one.
+    /// Returns the next epoch.
     #[must_use]
     pub fn next(self) -> Epoch {
         Epoch(self.0.saturating_add(1))
     }
 }
 
-/// The identity of a cluster, drawn at random when it is created, so that
-/// nodes of two clusters never mix. Written as 32 hexadecimal digits.
+/// The id of a cluster, generated randomly at creation so that nodes of different clusters never mix. Formatted as 32
+/// hexadecimal digits.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct ClusterId(pub [u8; 16]);
 
 /// A cluster id that isn't 32 hexadecimal digits.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a cluster id is 32 hexadecimal digits, this is {0:?}")]
+#[error("invalid cluster id {0:?}: expected 32 hexadecimal digits")]
 pub struct InvalidClusterId(String);
 
 impl ClusterId {
-    /// Its first eight bytes, for protocols that have no more room.
+    /// Returns the first eight bytes, for protocols with a 64-bit cluster id.
     pub fn short(&self) -> u64 {
         let [a, b, c, d, e, f, g, h, ..] = self.0;
         u64::from_be_bytes([a, b, c, d, e, f, g, h])
@@ -143,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_plain_in_text_and_json() {
+    fn ids_format_as_plain_numbers_in_text_and_json() {
         assert_eq!(GroupId(7).to_string(), "7");
         assert_eq!(serde_json::to_string(&ReplicaId(9)).unwrap(), "9");
         assert_eq!(

@@ -1,22 +1,20 @@
-//! The homes of leases.
+//! Maps leases to their home vnodes.
 
 use crate::{Ring, Vnode};
 
-/// It stands before the id.
+/// The prefix that precedes the id in a lease key.
 const PREFIX: &[u8] = b"\0lease\0";
 
 impl Ring {
-    /// The vnode that a lease is at home in: the remainder of its id by the number of vnodes. So whoever
-    /// chooses the id chooses the vnode.
+    /// Returns a lease's home vnode: its id modulo the number of vnodes. Choosing the id therefore chooses the vnode.
     pub fn lease_vnode(&self, lease: u64) -> Vnode {
         // Below VNODES_MAX.
         Vnode((lease % u64::from(self.vnodes())) as u16)
     }
 }
 
-/// The name of a lease where a key is wanted: of the home of a request, of what is locked. Nothing is stored
-/// under it. A user's key that looks like this is a key like others, but that a request of it alone may be at
-/// home elsewhere.
+/// Returns the pseudo-key that represents a lease in request routing and locking. Nothing is stored under it. A user
+/// key of the same form is an ordinary key, except that a request for only that key may have a different home vnode.
 pub fn lease_key(lease: u64) -> [u8; 15] {
     let mut key = [0; 15];
     key[..7].copy_from_slice(PREFIX);
@@ -24,7 +22,7 @@ pub fn lease_key(lease: u64) -> [u8; 15] {
     key
 }
 
-/// The lease of a [`lease_key`].
+/// Returns the lease id encoded in a [`lease_key`].
 pub fn parse_lease_key(key: &[u8]) -> Option<u64> {
     let id = key.strip_prefix(PREFIX)?.try_into().ok()?;
     Some(u64::from_be_bytes(id))
@@ -35,8 +33,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_for_ever() {
-        let ring = Ring::new(4096).expect("a ring of a usual size");
+    fn lease_key_encoding_is_stable() {
+        let ring = Ring::new(4096).expect("the ring size is valid");
         assert_eq!(ring.lease_vnode(0x1234_5678_9abc_def0), Vnode(0x0ef0));
         assert_eq!(lease_key(0x0102), *b"\0lease\0\0\0\0\0\0\0\x01\x02");
         assert_eq!(parse_lease_key(&lease_key(u64::MAX)), Some(u64::MAX));

@@ -1,4 +1,4 @@
-//! From key to group: everything that decides who holds a key.
+//! Maps keys to groups.
 //!
 //! ```text
 //!  key ──Rules──▶ routing key ──Ring──▶ vnode ──ClusterMap──▶ group
@@ -14,16 +14,13 @@
 //! # Ok::<(), caucus_ring::RingError>(())
 //! ```
 //!
-//! Routers, nodes and placement all use this crate for the three steps, so
-//! they can only disagree by holding maps of different epochs, never by
-//! computing differently. Nothing here does IO, reads a clock or logs.
+//! Routers, shard nodes and placement all use this crate for the three steps, so they can disagree only if their maps
+//! have different epochs. The crate does no IO, reads no clock and does not log.
 //!
-//! The first two steps are frozen for the life of a cluster: the hash, its seed
-//! and the bytes that go into it are in [`hash`] and pinned by golden vectors.
-//! Only the last table (vnode to group) changes, with the epoch.
+//! The first two steps are fixed for the life of a cluster: [`hash`] defines the hash function, its seed and its input
+//! bytes, and golden vectors pin them. Only the vnode-to-group table changes with the epoch.
 //!
-//! Deliberately absent: which vnode *should* be where (the planner of
-//! placement) and whether anyone is alive (liveness of placement).
+//! Deciding where a vnode *should* be (the planner) and tracking node liveness belong to the placement crate.
 
 mod format_level;
 pub mod hash;

@@ -1,21 +1,20 @@
-//! The vnodes that a range of keys can touch. This alone decides whether an operation is for one
-//! vnode or for many.
+//! Computes the vnodes that a key range can touch. Only this module decides whether an operation involves one vnode or
+//! many.
 
 use std::ops::ControlFlow;
 
 use crate::rules::{Rule, RuleEntry, settled};
 use crate::{Ring, RoutingKey, Rules, VnodeSet};
 
-/// Ranges of up to this many possible keys are answered key by key.
+/// Ranges with at most this many possible keys are routed key by key.
 const KEYS_COUNTED_MAX: usize = 64;
 
-/// The vnodes that keys in `[start, end)` can fall on, rules inside the range
-/// included. An empty `end` means "to the end of all keys"; the range of the
-/// single key `k` ends at `k` followed by a zero byte; a range that ends before it
-/// starts touches nothing.
+/// Returns the vnodes that keys in `[start, end)` can map to, taking rules inside the range into account. An empty
+/// `end` means unbounded. The range of the single key `k` ends at `k` followed by a zero byte. A range that ends before
+/// it starts touches no vnode.
 ///
-/// Never too few. Exact if all keys of the range share their routing key, and if
-/// they are few; otherwise all vnodes, because a hash spreads everything else.
+/// The result never omits a vnode. It is exact if all keys in the range share a routing key or if the range has few
+/// keys. Otherwise the result is all vnodes, because hashing scatters the keys.
 pub fn route_range(rules: &Rules, ring: &Ring, start: &[u8], end: &[u8]) -> VnodeSet {
     if !end.is_empty() && start >= end {
         return VnodeSet::new();
@@ -26,7 +25,7 @@ pub fn route_range(rules: &Rules, ring: &Ring, start: &[u8], end: &[u8]) -> Vnod
     }
 }
 
-/// `Break` as soon as some part of the range is spread over the whole ring.
+/// Returns `Break` as soon as any part of the range spans the whole ring.
 fn touched(rules: &Rules, ring: &Ring, start: &[u8], end: &[u8]) -> ControlFlow<(), VnodeSet> {
     if let Some(count) = countable(start, end) {
         return ControlFlow::Continue(key_by_key(rules, ring, start, count));
@@ -34,8 +33,7 @@ fn touched(rules: &Rules, ring: &Ring, start: &[u8], end: &[u8]) -> ControlFlow<
     let prefix = shared_prefix(start, end);
     let mut vnodes = under(rules.longest(prefix), ring, prefix)?;
     for entry in rules.inside(prefix) {
-        // The keys that start with `entry.prefix` end before `after`: it ends
-        // with '/', and '0' is the next byte.
+        // The keys with `entry.prefix` sort before `after`: the prefix ends with '/', and '0' is the next byte.
         let mut after = entry.prefix.clone();
         after.pop();
         after.push(b'/' + 1);
@@ -56,7 +54,7 @@ fn touched(rules: &Rules, ring: &Ring, start: &[u8], end: &[u8]) -> ControlFlow<
     ControlFlow::Continue(vnodes)
 }
 
-/// The vnode of all keys with `prefix` under one rule.
+/// Returns the vnode that all keys with `prefix` share under one rule, or `Break` if they share none.
 fn under(entry: Option<&RuleEntry>, ring: &Ring, prefix: &[u8]) -> ControlFlow<(), VnodeSet> {
     match settled(entry, prefix) {
         Some(key) => ControlFlow::Continue(VnodeSet::single(ring.vnode(RoutingKey(key)))),
@@ -64,8 +62,8 @@ fn under(entry: Option<&RuleEntry>, ring: &Ring, prefix: &[u8]) -> ControlFlow<(
     }
 }
 
-/// The number of keys in the range, if they are few: a range is finite only if its end is its start
-/// and then zero bytes.
+/// Returns the number of keys in the range, if it is small. A range is finite only if its end is its start followed by
+/// zero bytes.
 fn countable(start: &[u8], end: &[u8]) -> Option<usize> {
     let rest = end.strip_prefix(start)?;
     let few = (1..=KEYS_COUNTED_MAX).contains(&rest.len());
@@ -74,8 +72,8 @@ fn countable(start: &[u8], end: &[u8]) -> Option<usize> {
 
 fn key_by_key(rules: &Rules, ring: &Ring, start: &[u8], count: usize) -> VnodeSet {
     let mut vnodes = VnodeSet::single(ring.vnode(rules.routing_key(start)));
-    // A zero byte is no '/': the directory, and so the rule, stays; other rules than
-    // these two give the same routing key again.
+    // Appending zero bytes changes neither the directory nor the matching rule. The routing key can vary only under
+    // `WholeKey`, `Tag` or the default rule.
     let varies = match rules.longest(start).map(|entry| entry.rule) {
         Some(Rule::WholeKey | Rule::Tag) | None => count > 1,
         Some(Rule::Segments(_) | Rule::Directory) => false,
@@ -90,11 +88,10 @@ fn key_by_key(rules: &Rules, ring: &Ring, start: &[u8], count: usize) -> VnodeSe
     vnodes
 }
 
-/// The longest prefix that all keys in `[start, end)` have.
+/// Returns the longest prefix shared by all keys in `[start, end)`.
 fn shared_prefix<'k>(start: &'k [u8], end: &[u8]) -> &'k [u8] {
-    // Keys with the prefix p lie below p with its last byte raised (bytes 0xff
-    // at its end dropped first). So p may grow over 0xff bytes of `start` once
-    // `end` is just that.
+    // Keys with prefix p sort below p with its last byte incremented (after dropping trailing 0xff bytes). If `end` is
+    // exactly that bound, p can extend over the following 0xff bytes of `start`.
     let same = start.iter().zip(end).take_while(|(a, b)| a == b).count();
     if !end.is_empty() && same == start.len() {
         return start;

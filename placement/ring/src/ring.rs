@@ -1,5 +1,4 @@
-//! The ring: V points on the circle of 2^64 positions, fixed for the life of a
-//! cluster.
+//! The consistent hash ring: V points on a circle of 2^64 positions, fixed for the life of a cluster.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -9,42 +8,42 @@ use hashring::HashRing;
 use crate::hash::{FrozenHash, Point, point, position};
 use crate::{RoutingKey, Vnode};
 
-/// Vnodes of a cluster unless its creator says otherwise.
+/// The default number of vnodes in a cluster.
 pub const VNODES_DEFAULT: u32 = 4096;
-/// The fewest vnodes: with one, its arc of 2^64 wouldn't fit its own length.
+/// The minimum number of vnodes. A single vnode's arc length, 2^64, would overflow a `u64`.
 pub const VNODES_MIN: u32 = 2;
-/// The most vnodes: what a [`Vnode`] can number.
+/// The maximum number of vnodes, limited by the range of [`Vnode`].
 pub const VNODES_MAX: u32 = 65536;
 
-/// The circle is cut into so many sectors for each vnode, at least: seven of eight have no point in them.
+/// The minimum number of lookup sectors per vnode. At least seven in eight sectors contain no point.
 const SECTORS_A_VNODE: u32 = 8;
 
-/// A number of vnodes that a ring can't have.
+/// An invalid number of vnodes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a ring has {VNODES_MIN} to {VNODES_MAX} vnodes, not {vnodes}")]
+#[error("a ring must have {VNODES_MIN} to {VNODES_MAX} vnodes, not {vnodes}")]
 pub struct RingError {
-    /// The number that was asked for.
+    /// The requested number.
     pub vnodes: u32,
 }
 
-/// The rings that somebody in this process shares.
+/// The shared rings in use in this process.
 static SHARED: Mutex<Vec<Weak<Ring>>> = Mutex::new(Vec::new());
 
-/// The circle of vnodes. A routing key falls on the first point at or after its hash, clockwise. A
-/// vnode's arc ends at its point, that included.
+/// The ring of vnodes. A routing key maps to the first point at or after its hash, clockwise. A vnode's arc ends at its
+/// point, inclusive.
 #[derive(Clone)]
 pub struct Ring {
     ring: HashRing<Point, FrozenHash>,
     vnodes: u32,
-    /// By vnode; they add up to 2^64.
+    /// The arc lengths, indexed by vnode. They sum to 2^64.
     arcs: Vec<u64>,
-    /// By sector: the vnode that its first position falls on. Their number is a power of two.
+    /// For each sector, the vnode that its first position maps to. The length is a power of two.
     sectors: Vec<Vnode>,
 }
 
 impl Ring {
-    /// The ring of `vnodes` points. The same number always gives the same ring,
-    /// and the points of a smaller ring are among those of a larger one.
+    /// Builds the ring with `vnodes` points. The same number always yields the same ring, and a smaller ring's points
+    /// are a subset of a larger ring's.
     pub fn new(vnodes: u32) -> Result<Ring, RingError> {
         if !(VNODES_MIN..=VNODES_MAX).contains(&vnodes) {
             return Err(RingError { vnodes });
@@ -61,8 +60,8 @@ impl Ring {
         })
     }
 
-    /// The same for whoever needs none of its own. Each group of a node has one, and the cluster map: at 40 bytes a
-    /// vnode they would fill the processor's caches.
+    /// Returns a ring that is shared within the process. Each group and the cluster map need one, and at 40 bytes per
+    /// vnode separate copies would fill the CPU caches.
     pub fn shared(vnodes: u32) -> Result<Arc<Ring>, RingError> {
         let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
         shared.retain(|ring| ring.strong_count() > 0);
@@ -75,20 +74,20 @@ impl Ring {
         Ok(ring)
     }
 
-    /// The number of vnodes.
+    /// Returns the number of vnodes.
     pub fn vnodes(&self) -> u32 {
         self.vnodes
     }
 
-    /// All vnodes, in the order of their numbers.
+    /// Iterates over all vnodes in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = Vnode> + use<> {
         numbers(self.vnodes)
     }
 
-    /// The vnode that a routing key falls on.
+    /// Returns the vnode that a routing key maps to.
     pub fn vnode(&self, routing_key: RoutingKey<'_>) -> Vnode {
-        // Each replica asks several times for each write, and a search misses the processor's caches a dozen times.
-        // A sector without a point lies within one arc.
+        // Each replica does several lookups per write, and a binary search costs about a dozen CPU cache misses. A
+        // sector without a point lies within one arc and needs no search.
         let count = self.sectors.len();
         let sector = (position(routing_key.0) >> (u64::BITS - count.ilog2())) as usize;
         let first = self.sectors[sector];
@@ -99,19 +98,18 @@ impl Ring {
     }
 
     fn search(&self, routing_key: RoutingKey<'_>) -> Vnode {
-        // Never empty: `new` sees to that.
+        // `new` guarantees that the ring is not empty.
         self.ring
             .get(&routing_key)
             .map_or(Vnode(0), |point| point.0)
     }
 
-    /// The length of a vnode's arc, of the 2^64 positions of the circle. `None`
-    /// if there is no such vnode.
+    /// Returns the length of a vnode's arc, out of 2^64 positions, or `None` if the vnode does not exist.
     pub fn arc(&self, vnode: Vnode) -> Option<u64> {
         self.arcs.get(usize::from(vnode.0)).copied()
     }
 
-    /// The lengths of all arcs, by vnode. They add up to exactly 2^64.
+    /// Returns the arc lengths, indexed by vnode. They sum to exactly 2^64.
     pub fn arcs(&self) -> &[u64] {
         &self.arcs
     }
@@ -128,7 +126,7 @@ fn numbers(vnodes: u32) -> impl Iterator<Item = Vnode> + use<> {
     (0..=u16::MAX).take(vnodes as usize).map(Vnode)
 }
 
-/// Of points in their order.
+/// Builds the sector table from sorted points.
 fn sectors(points: &[(u64, Vnode)]) -> Vec<Vnode> {
     let count = (points.len() as u32 * SECTORS_A_VNODE).next_power_of_two();
     let begins = (0..u64::from(count)).map(|sector| sector << (u64::BITS - count.ilog2()));
@@ -140,7 +138,7 @@ fn sectors(points: &[(u64, Vnode)]) -> Vec<Vnode> {
     firsts.collect()
 }
 
-/// Of points in their order.
+/// Computes the arc lengths from sorted points.
 fn arcs(points: &[(u64, Vnode)]) -> Vec<u64> {
     let mut arcs = vec![0; points.len()];
     let mut previous = points.last().map_or(0, |last| last.0);
@@ -156,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rings_are_shared_as_long_as_somebody_has_them() {
+    fn rings_are_shared_while_referenced() {
         let first = Ring::shared(97).expect("a ring");
         let again = Ring::shared(97).expect("a ring");
         assert!(Arc::ptr_eq(&first, &again));
@@ -164,9 +162,10 @@ mod tests {
         assert!(Ring::shared(1).is_err());
     }
 
-    /// The smallest ring shows too that no sector has all points: it would look like one that has none.
+    /// The smallest ring also shows that no sector contains all points. Such a sector would look like one without
+    /// points.
     #[test]
-    fn sectors_say_what_a_search_finds() {
+    fn sector_lookup_matches_binary_search() {
         for vnodes in [VNODES_MIN, 3, 5, 64, 1000, VNODES_DEFAULT, VNODES_MAX] {
             let ring = Ring::new(vnodes).expect("a ring");
             assert!(ring.sectors.iter().any(|vnode| *vnode != ring.sectors[0]));

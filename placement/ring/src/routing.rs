@@ -1,11 +1,11 @@
-//! The routing key: the slice of a key that is hashed, and how it is cut.
+//! The routing key: the slice of a key that is hashed, and how it is extracted.
 //!
-//! A segment is what a `/` ends; a leading `/` starts the first segment and ends
-//! none. Empty segments count: `//a/b` has the segments ``, `a`.
+//! A `/` ends a segment, except that a leading `/` only starts the first one. Empty segments count: `//a/b` has an
+//! empty segment and the segment `a`.
 //!
-//! Each way of cutting comes as a function of a *prefix* that says what every key
-//! with that prefix routes by, or that the prefix doesn't settle it. A whole key
-//! is cut by the same function with a fallback, so keys and ranges can't disagree.
+//! Each extraction method is a function of a *prefix*. It returns the routing key of all keys with that prefix, or
+//! reports that the prefix does not determine one. Whole keys use the same function with a fallback, so key routing and
+//! range routing cannot disagree.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -15,7 +15,7 @@ use std::hash::{Hash, Hasher};
 pub struct RoutingKey<'k>(pub(crate) &'k [u8]);
 
 impl<'k> RoutingKey<'k> {
-    /// Its bytes.
+    /// Returns the bytes of the routing key.
     pub fn as_bytes(&self) -> &'k [u8] {
         self.0
     }
@@ -39,8 +39,7 @@ impl fmt::Debug for RoutingKey<'_> {
     }
 }
 
-/// The directory of a key: up to its last `/`, that included. A key without `/`
-/// has none and stands for itself.
+/// Returns a key's directory: everything up to and including its last `/`. A key without `/` is returned whole.
 pub(crate) fn directory(key: &[u8]) -> &[u8] {
     match key.iter().rposition(|&b| b == b'/') {
         Some(last) => &key[..=last],
@@ -48,8 +47,7 @@ pub(crate) fn directory(key: &[u8]) -> &[u8] {
     }
 }
 
-/// The first `count` segments, if `prefix` holds them in full; then all keys with
-/// that prefix share them.
+/// Returns the first `count` segments if `prefix` contains them in full. All keys with that prefix then share them.
 pub(crate) fn segments(prefix: &[u8], count: usize) -> Option<&[u8]> {
     let slashes = count + usize::from(prefix.first() == Some(&b'/'));
     let (last, _) = prefix
@@ -60,24 +58,24 @@ pub(crate) fn segments(prefix: &[u8], count: usize) -> Option<&[u8]> {
     Some(&prefix[..=last])
 }
 
-/// The number of segments that end in `prefix`.
+/// Returns the number of complete segments in `prefix`.
 pub(crate) fn count_segments(prefix: &[u8]) -> usize {
     let slashes = prefix.iter().filter(|b| **b == b'/').count();
     slashes - usize::from(prefix.first() == Some(&b'/'))
 }
 
-/// The text in the first braces.
+/// The content of the first pair of braces.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Braces<'k> {
-    /// `{tag}`, braces included; nothing that follows can change it.
+    /// `{tag}`, including the braces. No suffix can change the tag.
     Tag(&'k [u8]),
-    /// `{}` comes first: there is no tag, whatever follows.
+    /// `{}` comes first, so there is no tag regardless of the suffix.
     Empty,
-    /// No closed braces yet.
+    /// No complete pair of braces so far.
     Open,
 }
 
-/// The first `{` and the first `}` after it decide, as in Redis Cluster.
+/// Parses the first `{` and the first `}` after it, as Redis Cluster does for hash tags.
 pub(crate) fn braces(text: &[u8]) -> Braces<'_> {
     let Some(open) = text.iter().position(|&b| b == b'{') else {
         return Braces::Open;
@@ -108,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn settled_segments() {
+    fn complete_segments_of_a_prefix() {
         for (prefix, count, expected) in [
             ("/service/batman/x", 2, Some("/service/batman/")),
             ("/service/batman/", 2, Some("/service/batman/")),
@@ -128,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn first_braces_decide() {
+    fn first_braces_determine_the_tag() {
         for (text, expected) in [
             ("x{a}y{b}", Braces::Tag(b"{a}")),
             ("x}{a}", Braces::Tag(b"{a}")),

@@ -1,88 +1,85 @@
-//! The routing rules of a cluster: which part of a key is hashed, by prefix.
+//! A cluster's routing rules, which define by prefix which part of a key is hashed.
 //!
-//! The longest prefix that a key starts with decides; without one the default
-//! holds: the directory cut to its first two segments (one, if the key doesn't
-//! begin with `/`), and a key without `/` whole. So a subtree like
-//! `/service/batman/` lives in one vnode.
+//! The rule with the longest matching prefix applies. By default the routing key is the directory, truncated to its
+//! first two segments (one if the key does not begin with `/`), and a key without `/` is hashed whole. A subtree such
+//! as `/service/batman/` therefore lives in one vnode.
 //!
-//! A prefix starts where keys start and ends with a `/`: it never cuts a segment.
+//! A rule's prefix matches from the start of the key and ends with `/`, so it never splits a segment.
 
 use crate::routing::{Braces, braces, count_segments, directory, segments};
 use crate::{Ring, RoutingKey, VnodeSet, route_range};
 
-/// Segments that the default keeps of a key that begins with `/`.
+/// The number of segments that the default rule keeps of a key that begins with `/`.
 pub const SEGMENTS_DEFAULT: u32 = 2;
-/// The most segments that a rule can keep.
+/// The maximum number of segments that a rule can keep.
 pub const SEGMENTS_MAX: u32 = 64;
-/// The longest prefix of a rule.
+/// The maximum length of a rule's prefix.
 pub const PREFIX_BYTES_MAX: usize = 256;
-/// The most rules in a table.
+/// The maximum number of rules in a table.
 pub const RULES_MAX: usize = 1024;
 
 /// The part of a key under a prefix that is hashed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Rule {
-    /// The directory, cut to this many segments from the start of the key.
+    /// The directory, truncated to this many segments from the start of the key.
     Segments(u32),
     /// The whole directory.
     Directory,
     /// The whole key.
     WholeKey,
-    /// The first `{...}` after the prefix, braces included; the default where
-    /// there is none. Braces mean nothing under any other rule.
+    /// The first `{...}` after the prefix, including the braces. Keys without a tag use the default rule. Braces have
+    /// no meaning under other rules.
     Tag,
 }
 
-/// One rule and the keys it is for.
+/// A rule and the prefix that it applies to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RuleEntry {
-    /// Keys that start with this. Ends with `/`.
+    /// The key prefix. Ends with `/`.
     pub prefix: Vec<u8>,
-    /// The part of them that is hashed.
+    /// The part of each key that is hashed.
     pub rule: Rule,
 }
 
-/// The fault of a table of rules.
+/// The reason why a table of rules is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RulesError {
-    /// More than [`RULES_MAX`].
-    #[error("{count} routing rules, at most {RULES_MAX} are possible")]
+    /// The table has more than [`RULES_MAX`] rules.
+    #[error("too many routing rules: {count}, the maximum is {RULES_MAX}")]
     TooMany {
-        /// Their number.
+        /// The number of rules.
         count: usize,
     },
-    /// A prefix that is empty or cuts a segment.
-    #[error("the prefix of a routing rule ends with '/', this one doesn't: {prefix:?}")]
+    /// A prefix is empty or splits a segment.
+    #[error("routing rule prefix {prefix:?} must end with '/'")]
     PrefixCutsSegment {
         /// The prefix, escaped.
         prefix: String,
     },
     /// A prefix longer than [`PREFIX_BYTES_MAX`].
-    #[error(
-        "the prefix of a routing rule has at most {PREFIX_BYTES_MAX} bytes, this one has {bytes}"
-    )]
+    #[error("routing rule prefix is too long: {bytes} bytes, the maximum is {PREFIX_BYTES_MAX}")]
     PrefixTooLong {
-        /// Its length.
+        /// The length of the prefix.
         bytes: usize,
     },
     /// Two rules for one prefix.
-    #[error("there are two routing rules for the prefix {prefix:?}")]
+    #[error("duplicate routing rule for the prefix {prefix:?}")]
     Duplicate {
         /// The prefix, escaped.
         prefix: String,
     },
-    /// A number of segments that is zero, too large, or less than the prefix has:
-    /// segments count from the start of the key, not from the end of the prefix.
+    /// The segment count is zero, too large, or smaller than the prefix's. Segments count from the start of the key,
+    /// not from the end of the prefix.
     #[error(
-        "a routing rule for {prefix:?} can keep {least} to {SEGMENTS_MAX} segments \
-         (counted from the start of the key), not {segments}"
+        "the routing rule for {prefix:?} must keep {least} to {SEGMENTS_MAX} segments (counted from the \
+         start of the key), not {segments}"
     )]
     Segments {
         /// The prefix, escaped.
         prefix: String,
-        /// The number that the rule asked for.
+        /// The requested number of segments.
         segments: u32,
-        /// The least that makes sense under this prefix.
+        /// The minimum for this prefix.
         least: usize,
     },
 }
@@ -92,12 +89,12 @@ pub enum RulesError {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
     version: u64,
-    /// Sorted by prefix, no two alike: looked up by binary search.
+    /// Sorted by prefix and unique, for binary search.
     entries: Vec<RuleEntry>,
 }
 
 impl Rules {
-    /// Checks `entries` and makes them a table.
+    /// Validates `entries` and builds a table from them.
     pub fn new(version: u64, mut entries: Vec<RuleEntry>) -> Result<Rules, RulesError> {
         if entries.len() > RULES_MAX {
             return Err(RulesError::TooMany {
@@ -117,30 +114,30 @@ impl Rules {
         Ok(Rules { version, entries })
     }
 
-    /// The version: each change of the table has a greater one.
+    /// Returns the version, which increases with each change to the table.
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// The entries, sorted by prefix.
+    /// Returns the entries, sorted by prefix.
     pub fn entries(&self) -> &[RuleEntry] {
         &self.entries
     }
 
-    /// The part of `key` that is hashed.
+    /// Returns the part of `key` that is hashed.
     pub fn routing_key<'k>(&self, key: &'k [u8]) -> RoutingKey<'k> {
         let entry = self.longest(key);
         RoutingKey(
             settled(entry, key).unwrap_or_else(|| match entry.map(|entry| entry.rule) {
                 Some(Rule::WholeKey) => key,
                 None | Some(Rule::Segments(_) | Rule::Directory) => directory(key),
-                // No tag: as without a rule.
+                // A key without a tag uses the default rule.
                 Some(Rule::Tag) => settled(None, key).unwrap_or_else(|| directory(key)),
             }),
         )
     }
 
-    /// The prefixes of which other rules say something else.
+    /// Returns the prefixes whose rule differs in `others`.
     pub fn changed<'r>(&'r self, others: &'r Rules) -> impl Iterator<Item = &'r [u8]> {
         let gone = self.entries.iter();
         let gone = gone.filter(|entry| !others.entries.contains(entry));
@@ -149,7 +146,7 @@ impl Rules {
         gone.chain(new).map(|entry| entry.prefix.as_slice())
     }
 
-    /// The vnodes that have the keys whose place other rules may change.
+    /// Returns the vnodes that hold keys that `others` may route differently.
     pub fn affected(&self, others: &Rules, ring: &Ring) -> VnodeSet {
         let mut vnodes = VnodeSet::new();
         for prefix in self.changed(others) {
@@ -160,7 +157,7 @@ impl Rules {
         vnodes
     }
 
-    /// The entry with the longest prefix that `text` starts with.
+    /// Returns the entry with the longest prefix that `text` starts with.
     pub(crate) fn longest(&self, text: &[u8]) -> Option<&RuleEntry> {
         if self.entries.is_empty() {
             return None;
@@ -176,7 +173,7 @@ impl Rules {
         .next()
     }
 
-    /// The entries whose prefix goes on after `prefix`.
+    /// Returns the entries whose prefix strictly extends `prefix`.
     pub(crate) fn inside<'s>(&'s self, prefix: &'s [u8]) -> impl Iterator<Item = &'s RuleEntry> {
         let first = self
             .entries
@@ -187,8 +184,8 @@ impl Rules {
     }
 }
 
-/// The routing key that all keys starting with `prefix` share under `entry`
-/// (`None`: the default), if they do.
+/// Returns the routing key that all keys with `prefix` share under `entry` (`None` for the default rule), if there is
+/// one.
 pub(crate) fn settled<'k>(entry: Option<&RuleEntry>, prefix: &'k [u8]) -> Option<&'k [u8]> {
     let Some(entry) = entry else {
         let absolute = prefix.first()? == &b'/';

@@ -9,31 +9,31 @@ const PACKED_BYTES_MAX: usize = VNODES_MAX as usize / 8;
 
 /// A set of vnodes.
 ///
-/// It keeps only the words of the bitmap from the first to the last that has a
-/// member, so that the set of one vnode (nearly every request) is one word.
+/// The set stores only the bitmap words from the first to the last non-zero one. A set of one vnode, as in nearly every
+/// request, takes one word.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct VnodeSet {
-    /// The beginning of `words` in the whole bitmap, in words; 0 if there are none.
+    /// The offset of `words` in the full bitmap, in words. 0 for the empty set.
     first: usize,
-    /// Neither the first nor the last is zero, so equal sets are equal values.
+    /// The first and last words are non-zero, so equal sets have equal representations.
     words: Vec<u64>,
 }
 
-/// Bytes that aren't a packed set.
+/// The bytes are not a valid packed set.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{bytes} bytes are not a packed set of vnodes")]
+#[error("invalid packed vnode set of {bytes} bytes")]
 pub struct InvalidVnodeSet {
     /// The number of bytes.
     pub bytes: usize,
 }
 
 impl VnodeSet {
-    /// The empty set.
+    /// Returns the empty set.
     pub fn new() -> VnodeSet {
         VnodeSet::default()
     }
 
-    /// The set of one vnode.
+    /// Returns a set with one vnode.
     pub fn single(vnode: Vnode) -> VnodeSet {
         let (word, bit) = place(vnode);
         VnodeSet {
@@ -42,7 +42,7 @@ impl VnodeSet {
         }
     }
 
-    /// The set of all vnodes below `vnodes`, the whole of a ring.
+    /// Returns the set of all vnodes of a ring of size `vnodes`.
     pub fn full(vnodes: u32) -> VnodeSet {
         let vnodes = vnodes.min(VNODES_MAX) as usize;
         let mut words = vec![u64::MAX; vnodes / WORD_BITS];
@@ -52,7 +52,7 @@ impl VnodeSet {
         VnodeSet { first: 0, words }
     }
 
-    /// Puts a vnode in; says whether it is new.
+    /// Adds a vnode and returns whether it was newly inserted.
     pub fn insert(&mut self, vnode: Vnode) -> bool {
         let (word, bit) = place(vnode);
         self.reach(word, word + 1);
@@ -62,7 +62,7 @@ impl VnodeSet {
         new
     }
 
-    /// Takes a vnode out; says whether it was there.
+    /// Removes a vnode and returns whether it was present.
     pub fn remove(&mut self, vnode: Vnode) -> bool {
         if !self.contains(vnode) {
             return false;
@@ -73,13 +73,13 @@ impl VnodeSet {
         true
     }
 
-    /// Whether a vnode is in it.
+    /// Whether the set contains a vnode.
     pub fn contains(&self, vnode: Vnode) -> bool {
         let (word, bit) = place(vnode);
         self.word(word) & bit != 0
     }
 
-    /// The number of vnodes in it.
+    /// Returns the number of vnodes in the set.
     pub fn len(&self) -> usize {
         self.words
             .iter()
@@ -87,25 +87,25 @@ impl VnodeSet {
             .sum()
     }
 
-    /// Whether no vnode is in it.
+    /// Whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.words.is_empty()
     }
 
-    /// The only vnode in it, if there is exactly one.
+    /// Returns the single vnode if the set has exactly one.
     pub fn only(&self) -> Option<Vnode> {
         let mut vnodes = self.iter();
         let first = vnodes.next()?;
         vnodes.next().is_none().then_some(first)
     }
 
-    /// The vnodes in it, rising.
+    /// Iterates over the vnodes in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = Vnode> + '_ {
         let words = self.words.iter().enumerate();
         words.flat_map(move |(index, word)| bits(*word, (self.first + index) * WORD_BITS))
     }
 
-    /// Adds all of `other`.
+    /// Adds all vnodes of `other`.
     pub fn union_with(&mut self, other: &VnodeSet) {
         if other.is_empty() {
             return;
@@ -117,27 +117,27 @@ impl VnodeSet {
         }
     }
 
-    /// The vnodes that are in both.
+    /// Returns the vnodes that are in both sets.
     #[must_use]
     pub fn intersection(&self, other: &VnodeSet) -> VnodeSet {
         self.map_words(|index, word| word & other.word(index))
     }
 
-    /// The vnodes that are in this one only.
+    /// Returns the vnodes that are in this set but not in `other`.
     #[must_use]
     pub fn difference(&self, other: &VnodeSet) -> VnodeSet {
         self.map_words(|index, word| word & !other.word(index))
     }
 
-    /// Whether all of this is in `other`.
+    /// Whether `other` contains every vnode of this set.
     pub fn is_subset(&self, other: &VnodeSet) -> bool {
         let mut words = self.words.iter().zip(self.first..);
         words.all(|(word, index)| word & !other.word(index) == 0)
     }
 
-    /// Packs it: two bytes (little-endian) say which byte of the whole bitmap the
-    /// rest begins with; no zero byte at either end of the rest. The empty set is
-    /// no bytes, one vnode is three. Equal sets give equal bytes, for ever.
+    /// Encodes the set as a two-byte little-endian byte offset into the full bitmap, followed by the bitmap without
+    /// leading or trailing zero bytes. The empty set takes no bytes, and one vnode takes three. Equal sets have equal
+    /// encodings. The format must never change.
     pub fn to_packed(&self) -> Vec<u8> {
         let bytes: Vec<u8> = self
             .words
@@ -158,7 +158,7 @@ impl VnodeSet {
         packed
     }
 
-    /// Reads what [`to_packed`](Self::to_packed) wrote, and nothing else.
+    /// Decodes the output of [`to_packed`](Self::to_packed) and rejects any other input.
     pub fn from_packed(packed: &[u8]) -> Result<VnodeSet, InvalidVnodeSet> {
         let invalid = InvalidVnodeSet {
             bytes: packed.len(),
@@ -188,8 +188,7 @@ impl VnodeSet {
         slot.copied().unwrap_or(0)
     }
 
-    /// Makes `words` hold the words from `from` to `to`; the caller sees to it
-    /// that the ends don't stay zero.
+    /// Extends `words` to cover the word indexes `from..to`. The caller must make the first and last words non-zero.
     fn reach(&mut self, from: usize, to: usize) {
         if self.words.is_empty() {
             self.first = from;
@@ -249,7 +248,7 @@ impl Extend<Vnode> for VnodeSet {
     }
 }
 
-/// As ranges: `{0-3,7}`.
+/// Formats the set as ranges: `{0-3,7}`.
 impl fmt::Display for VnodeSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("{")?;
@@ -288,7 +287,7 @@ fn bits(mut word: u64, base: usize) -> impl Iterator<Item = Vnode> {
         }
         let bit = word.trailing_zeros() as usize;
         word &= word - 1;
-        // Below VNODES_MAX, as `place` made it.
+        // Below VNODES_MAX, because `place` set the bit.
         Some(Vnode((base + bit) as u16))
     })
 }

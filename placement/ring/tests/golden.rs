@@ -1,11 +1,9 @@
-//! Golden vectors. They were computed once, checked against an independent
-//! implementation of xxh3, and are frozen: if one of these fails, the code is
-//! wrong, never the vector. A changed vector means that keys of existing clusters
-//! are looked for in the wrong place.
+//! Golden vectors, verified against an independent implementation of xxh3. If one of these tests fails, fix the code
+//! and never the vector: a changed vector means that existing clusters look for their keys in the wrong vnode.
 
 use caucus_ring::{Ring, Rule, RuleEntry, Rules, VNODES_DEFAULT, VNODES_MAX, Vnode, hash};
 
-/// Key, routing key under the default, its hash, its vnode of 4096.
+/// The key, its default routing key, the hash, and the vnode in a ring of 4096.
 const KEYS: &[(&[u8], &[u8], u64, u16)] = &[
     (b"", b"", 0x9f35_0897_093d_d6f8, 2514),
     (b"a", b"a", 0x6726_6a3f_73ec_4b1b, 329),
@@ -119,7 +117,7 @@ fn points() {
     for (vnode, point) in POINTS {
         assert_eq!(hash::point(Vnode(*vnode)), *point, "{vnode}");
     }
-    // All points of the largest ring at once.
+    // A checksum over all points of the largest ring.
     let mut folded: u64 = 0;
     for vnode in 0..=u16::MAX {
         folded = folded.rotate_left(1) ^ hash::point(Vnode(vnode));
@@ -188,7 +186,7 @@ fn routing_keys_under_rules() {
 }
 
 #[test]
-fn no_two_points_meet() {
+fn ring_points_do_not_collide() {
     let mut points: Vec<u64> = (0..=u16::MAX).map(|v| hash::point(Vnode(v))).collect();
     points.sort_unstable();
     points.dedup();

@@ -1,4 +1,4 @@
-//! The cluster map: look-ups, checks and its frozen bytes.
+//! Tests the cluster map's lookups, validation and stable encoding.
 
 use std::sync::Arc;
 
@@ -55,7 +55,7 @@ fn content() -> MapContent {
 }
 
 #[test]
-fn finds_things() {
+fn looks_up_nodes_groups_and_keys() {
     let map = ClusterMap::new(content()).unwrap();
     assert_eq!(map.node(NodeId(2)).unwrap().peer_address, "n2:1");
     assert_eq!(map.node(NodeId(3)), None);
@@ -84,7 +84,7 @@ fn splits_by_owner() {
 }
 
 #[test]
-fn nobody_owns_before_there_are_groups() {
+fn vnodes_have_no_owner_before_groups_exist() {
     let mut early = content();
     early.groups.clear();
     early.owners = vec![GroupId::PLACEMENT; 4];
@@ -94,7 +94,7 @@ fn nobody_owns_before_there_are_groups() {
 }
 
 #[test]
-fn refuses_what_does_not_fit() {
+fn rejects_inconsistent_content() {
     let broken = |change: fn(&mut MapContent)| {
         let mut content = content();
         change(&mut content);
@@ -136,7 +136,7 @@ fn refuses_what_does_not_fit() {
 }
 
 #[test]
-fn bytes_are_frozen() {
+fn map_encoding_is_stable() {
     let map = ClusterMap::new(content()).unwrap();
     let hex = data_encoding::HEXLOWER.encode(&map.encode());
     assert_eq!(
@@ -152,11 +152,11 @@ fn bytes_are_frozen() {
 }
 
 #[test]
-fn refuses_foreign_bytes() {
+fn rejects_truncated_bytes_and_other_seed_versions() {
     let map = ClusterMap::new(content()).unwrap();
     let mut bytes = map.encode();
     assert!(ClusterMap::decode(&bytes[..20]).is_err());
-    // The field of the seed's version: tag 3, varint, value 1.
+    // The seed version field: tag 3, varint, value 1.
     let at = bytes.windows(2).position(|pair| pair == [0x18, 1]).unwrap();
     bytes[at + 1] = 2;
     assert_eq!(ClusterMap::decode(&bytes), Err(DecodeError::SeedVersion(2)));

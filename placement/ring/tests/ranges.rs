@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 static RING: LazyLock<Ring> = LazyLock::new(|| Ring::new(VNODES_DEFAULT).unwrap());
 
-/// The bytes at which something can happen, and their neighbours.
+/// The bytes that are significant to routing, and their neighbours.
 const ALPHABET: &[u8] = b"//ab.0{}\x00\xff";
 
 fn text(length: impl Into<prop::collection::SizeRange>) -> impl Strategy<Value = Vec<u8>> {
@@ -81,9 +81,9 @@ proptest! {
         static KEYS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| all_keys(b"/a{}\x00", 4));
         let vnodes = route_range(&rules, &RING, &start, &end);
         let inside = |key: &&Vec<u8>| **key >= start && (end.is_empty() || **key < end);
-        // What extends the start, or a prefix of it with its last byte raised.
+        // Keys that extend the start, or a prefix of the start with its last byte incremented.
         let raised = (0..start.len()).filter_map(|at| Some([&start[..at], &[start[at].checked_add(1)?]].concat()));
-        // And what a rule is for that lies inside.
+        // Also keys under the prefix of a rule inside the range.
         let ruled = rules.entries().iter().map(|entry| entry.prefix.clone());
         let stems: Vec<Vec<u8>> = raised.chain(ruled).chain([start.clone(), vec![]]).collect();
         let keys: Vec<Vec<u8>> =
@@ -93,19 +93,19 @@ proptest! {
         if vnodes.len() < VNODES_DEFAULT as usize {
             return Ok(());
         }
-        // All vnodes is the right answer only if the keys really differ.
+        // Returning all vnodes is correct only if the keys map to more than one.
         prop_assert!(seen.len() > 1, "{} {}", start.escape_ascii(), end.escape_ascii());
     }
 
     #[test]
-    fn one_key_is_one_vnode(rules in any_rules(), key in text(0..10)) {
+    fn single_key_range_maps_to_one_vnode(rules in any_rules(), key in text(0..10)) {
         let end = [&key[..], b"\0"].concat();
         prop_assert_eq!(route_range(&rules, &RING, &key, &end), VnodeSet::single(vnode(&rules, &key)));
     }
 }
 
 #[test]
-fn ranges_by_hand() {
+fn example_ranges() {
     let entry = |prefix: &str, rule| RuleEntry {
         prefix: prefix.as_bytes().to_vec(),
         rule,
@@ -160,7 +160,7 @@ fn ranges_by_hand() {
         "/registry/pods/default0",
         "/registry/pods/default/",
     );
-    // The rule inside adds its vnode to that of the rule around it.
+    // The nested rule adds its vnode to that of the enclosing rule.
     count(&ruled, "/one/", "/one0", 2);
     one(&ruled, "/one/a", "/one/b", "/one/");
     one(&ruled, "/tags/a/{user}/", "/tags/a/{user}0", "/tags/{user}");
@@ -169,13 +169,13 @@ fn ranges_by_hand() {
 }
 
 #[test]
-fn arcs_add_up_and_belong_to_the_point_at_their_end() {
+fn arcs_cover_the_ring_and_match_the_key_distribution() {
     for vnodes in [2, 3, 64, 4096, 65536] {
         let ring = Ring::new(vnodes).unwrap();
         let total: u128 = ring.arcs().iter().map(|arc| u128::from(*arc)).sum();
         assert_eq!(total, 1 << 64, "{vnodes}");
     }
-    // Keys fall on vnodes in proportion to arcs.
+    // Keys are distributed over vnodes in proportion to arc length.
     let ring = Ring::new(4).unwrap();
     let mut hits = [0_u32; 4];
     for number in 0..40_000 {
@@ -198,7 +198,7 @@ fn vnode_of(ring: &Ring, key: &str) -> Vnode {
 }
 
 #[test]
-fn rules_that_are_refused() {
+fn invalid_rules_are_rejected() {
     let one = |prefix: &str, rule| {
         Rules::new(
             1,

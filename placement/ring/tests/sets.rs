@@ -39,7 +39,7 @@ proptest! {
     }
 
     #[test]
-    fn equal_however_it_came_about(a in numbers(), extra in numbers()) {
+    fn equality_is_independent_of_construction_order(a in numbers(), extra in numbers()) {
         let mut detour = set(&extra);
         detour.extend(a.iter().copied().map(Vnode));
         for number in extra.difference(&a) {
@@ -57,7 +57,7 @@ proptest! {
     }
 
     #[test]
-    fn only_packed_bytes_unpack(bytes in prop::collection::vec(prop_oneof![Just(0_u8), any::<u8>()], 0..12)) {
+    fn only_canonical_encodings_unpack(bytes in prop::collection::vec(prop_oneof![Just(0_u8), any::<u8>()], 0..12)) {
         if let Ok(set) = VnodeSet::from_packed(&bytes) {
             prop_assert_eq!(set.to_packed(), bytes);
         }
@@ -65,7 +65,7 @@ proptest! {
 }
 
 #[test]
-fn packed_bytes_are_frozen() {
+fn packed_encoding_is_stable() {
     for (numbers, expected) in [
         (vec![], &[][..]),
         (vec![0], &[0, 0, 1][..]),
@@ -80,7 +80,7 @@ fn packed_bytes_are_frozen() {
 }
 
 #[test]
-fn full_and_printed() {
+fn full_sets_and_display_format() {
     for vnodes in [0, 2, 63, 64, 65, 4096, 65536] {
         let full = VnodeSet::full(vnodes);
         assert_eq!(full.len(), vnodes as usize);

@@ -1,4 +1,4 @@
-//! The one door.
+//! Applies commands: the only way to modify the catalog.
 
 use caucus_accounts::RoleFormat;
 use caucus_ring::FormatLevel;
@@ -78,7 +78,7 @@ impl Catalog {
         }
     }
 
-    /// All nodes have to know that there are rights, or some would not check them.
+    /// Requires format level 3, because older nodes would not enforce permissions.
     fn change_accounts(&mut self, change: caucus_accounts::Change) -> Verdict {
         let cluster = self.cluster.as_ref().ok_or(Refusal::NotInitialized)?;
         level::needs(cluster, FormatLevel::Accounts)?;

@@ -1,17 +1,17 @@
-//! The oracle's ceiling: above every revision that was ever granted.
+//! The oracle's ceiling: an upper bound on every revision ever granted.
 
 use caucus_ring::Revision;
 
 use super::Answer;
 use super::change::{Change, Verdict};
 
-/// Also before the cluster is initialized: a ceiling needs no cluster.
+/// Raises the ceiling. This also works before the cluster is initialized.
 pub(super) fn raise(ceiling: &mut Revision, to: Revision) -> Verdict {
     let change = if to > *ceiling {
         *ceiling = to;
         Change::Ceiling
     } else {
-        // A late proposal of a deposed leader; to lower it would grant twice.
+        // A late proposal from a deposed leader. Lowering the ceiling would grant revisions twice.
         Change::Nothing
     };
     Ok((Answer::Ceiling { ceiling: *ceiling }, change))

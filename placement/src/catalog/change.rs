@@ -1,28 +1,27 @@
-//! The outcome of a verb, as the one door takes it.
+//! The result that a command handler returns to `Catalog::apply`.
 
 use super::{Answer, Refusal};
 
-/// The answer of a verb. Verbs check first and change after, so that a refusal leaves
-/// no trace.
+/// The result of a command handler. Handlers validate before they modify, so a rejected command leaves no trace.
 pub(super) type Verdict = Result<(Answer, Change), Refusal>;
 
-/// A change by a verb.
+/// The part of the state that a command changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change {
-    /// It was so already.
+    /// The command was a no-op.
     Nothing,
-    /// Something that the cluster map shows.
+    /// State that is visible in the cluster map.
     Map,
-    /// Something that nobody follows: the next map shows it.
+    /// Catalog state that needs no new epoch, because no follower of the map depends on it.
     Hidden,
-    /// The ceiling, which no map shows.
+    /// The ceiling, which is not part of the map.
     Ceiling,
-    /// Users or roles, which no map shows either.
+    /// Users or roles, which are not part of the map.
     Accounts,
 }
 
 impl Change {
-    /// Of something that the cluster map shows, if it wasn't so already.
+    /// Returns `Map` if the map changed, and `Nothing` otherwise.
     pub(super) fn of_map(has_changed: bool) -> Change {
         match has_changed {
             true => Change::Map,
@@ -31,7 +30,7 @@ impl Change {
     }
 }
 
-/// Refuses a number that is out of its bounds.
+/// Rejects a number outside `min..=max`.
 pub(super) fn bounds(what: &'static str, got: u64, min: u64, max: u64) -> Result<(), Refusal> {
     match (min..=max).contains(&got) {
         true => Ok(()),

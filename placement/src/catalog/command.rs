@@ -1,4 +1,4 @@
-//! Commands to the catalog. Their bytes are in `wire/command.rs`.
+//! Catalog commands. `wire/command.rs` defines their encoding.
 
 use caucus_accounts::Change as AccountsChange;
 use caucus_ring::{Epoch, GroupId, NodeId, PlannedMove, Replica, Revision, Roles, RuleEntry};
@@ -8,107 +8,107 @@ use super::{GroupRecord, Settings, StorageUuid};
 /// One entry of the placement group's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Create the cluster; the same again is a no-op.
+    /// Creates the cluster. Repeating the same command is a no-op.
     InitCluster(InitCluster),
-    /// A node starts, for the first time or again.
+    /// Registers a node that is starting or restarting.
     RegisterNode(RegisterNode),
-    /// Create data groups. The first ones must own all vnodes, later ones none.
+    /// Creates data groups. The first groups must own all vnodes, and later groups none.
     CreateGroups(Vec<GroupRecord>),
-    /// A group reports that it runs.
+    /// Marks a group as running.
     ActivateGroup(GroupId),
-    /// Replace the routing rules.
+    /// Replaces the routing rules.
     SetRules(SetRules),
-    /// Say how far the change of the routing rules to this version is.
+    /// Reports progress on the routing rule change with this version.
     StepRules(u64, RulesStep),
-    /// The oracle wants to grant revisions up to here.
+    /// Raises the oracle's ceiling to this revision.
     RaiseCeiling(Revision),
-    /// All nodes can do this format level: it counts from now on.
+    /// Raises the cluster to this format level, which all nodes support.
     RaiseLevel(u32),
-    /// Give a group other replicas.
+    /// Starts a membership change of a group.
     ChangeReplicas(ChangeReplicas),
-    /// Take a change of replicas back, whatever has been done of it.
+    /// Rolls back a membership change at any stage.
     UndoReplicas(ChangeId),
-    /// A group has the replicas that a change gives it.
+    /// Records that a group has completed a membership change.
     EndReplicas(ChangeId),
-    /// Let vnodes go from one group to another.
+    /// Starts moving vnodes from one group to another.
     BeginMove(PlannedMove),
-    /// Let these moves follow, in the place of those that were planned before.
+    /// Replaces the planned moves.
     Plan(Plan),
-    /// A move has got so far.
+    /// Advances the move with this number.
     StepMove(u64, MoveStep),
-    /// Take all vnodes off a group, or let it have some again.
+    /// Starts (`true`) or cancels (`false`) emptying a group of its vnodes.
     EmptyGroup(GroupId, bool),
-    /// A group that has been emptied says that nobody needs it any more.
+    /// Removes an emptied group that has reported that it is no longer needed.
     RetireGroup(RetireGroup),
-    /// Let nothing move by itself, or go on.
+    /// Pauses or resumes automatic rebalancing.
     Pause(bool),
-    /// Drain a node, let it take replicas again, or forget it.
+    /// Drains, replaces, undrains or removes a node.
     ChangeNode(NodeId, NodeChange),
-    /// Change users and roles.
+    /// Changes users and roles.
     ChangeAccounts(AccountsChange),
 }
 
-/// See [`Command::ChangeReplicas`].
+/// The arguments of [`Command::ChangeReplicas`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangeReplicas {
     /// The group.
     pub group: GroupId,
-    /// The node that gets a replica; `None`: the group has one less afterwards.
+    /// The node that gets a new replica. With `None`, the group shrinks by one.
     pub to: Option<NodeId>,
-    /// The node whose replica goes, when the new one votes; `None`: the group has one more afterwards.
+    /// The node whose replica is removed once the new one is a voter. With `None`, the group grows by one.
     pub from: Option<NodeId>,
 }
 
-/// See [`Command::Plan`].
+/// The arguments of [`Command::Plan`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// The map that it was made by: with any other one it is refused, as something may have changed that it doesn't know.
+    /// The epoch of the map that the plan was computed from. At any other epoch the plan is rejected as stale.
     pub epoch: Epoch,
-    /// The moves; none: whatever was planned isn't wanted any more.
+    /// The moves. An empty list cancels the current plan.
     pub moves: Vec<PlannedMove>,
 }
 
-/// See [`Command::RetireGroup`].
+/// The arguments of [`Command::RetireGroup`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RetireGroup {
     /// The group.
     pub group: GroupId,
-    /// The map by which its leader has looked: with any other one it has to look again.
+    /// The epoch at which the group's leader found it empty. At any other epoch the leader must check again.
     pub epoch: Epoch,
 }
 
-/// See [`Command::StepMove`].
+/// The step of a [`Command::StepMove`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MoveStep {
-    /// The new group has all that is in them, and the old one changes nothing any more: they are the new one's.
+    /// Transfers ownership. The destination has all the data, and the source has frozen the vnodes.
     Flip,
-    /// They stay where they are, unless they are the new group's already.
+    /// Cancels the move, unless it has already flipped.
     Abort,
-    /// The old group has forgotten them.
+    /// Completes the move. The source has deleted its copy.
     End,
-    /// As `Abort`, and the move begins anew under another number.
+    /// Like `Abort`, and restarts the move under a new number.
     Again,
 }
 
-/// See [`Command::StepRules`].
+/// The step of a [`Command::StepRules`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RulesStep {
-    /// A group has found no key whose place would change.
+    /// A group found no key that the new rules would relocate.
     Done {
-        /// The vnodes that may have one stand still there.
+        /// Whether the group has frozen the affected vnodes.
         is_closed: bool,
         /// The group.
         group: GroupId,
-        /// Its highest revision.
+        /// The group's highest revision.
         highest: Revision,
     },
-    /// There is such a key.
+    /// A group found this key, which the new rules would relocate.
     Found(Vec<u8>),
-    /// Groups don't answer, and what stands still has to go on.
+    /// Cancels the change after a timeout, so that frozen vnodes can resume.
     GiveUp,
 }
 
-/// One change of one group's replicas.
+/// Identifies one membership change of one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangeId {
     /// The group.
@@ -117,56 +117,54 @@ pub struct ChangeId {
     pub number: u64,
 }
 
-/// See [`Command::ChangeNode`].
+/// The operation of a [`Command::ChangeNode`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeChange {
-    /// It loses its replicas to others, and gets none.
+    /// Moves the node's replicas to other nodes and places no new ones on it.
     Drain,
-    /// The same, and this one gets them where it can.
+    /// Like `Drain`, with the given node as the preferred destination.
     Replace(NodeId),
-    /// It takes replicas again.
+    /// Undrains the node, so that it accepts replicas again.
     Add,
-    /// It has none, and is no part of the cluster any more; nor can it be again under this number.
+    /// Removes a node that has no replicas. The node cannot rejoin under the same id.
     Remove,
 }
 
-/// See [`Command::InitCluster`].
+/// The arguments of [`Command::InitCluster`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitCluster {
-    /// All that never changes.
+    /// The immutable cluster settings.
     pub settings: Settings,
     /// The members of the placement group, preferred leader first. Their nodes may
     /// register later.
     pub placement: Vec<Replica>,
-    /// Routing rules to begin with.
+    /// The initial routing rules.
     pub rules: Vec<RuleEntry>,
 }
 
-/// See [`Command::RegisterNode`].
+/// The arguments of [`Command::RegisterNode`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegisterNode {
-    /// The id that it claims. 0: the one that its storage was registered with, or
-    /// else the next free one.
+    /// The id that the node claims. 0 selects the id that its storage is registered under, or else the next free id.
     pub id: NodeId,
-    /// Its data directory.
+    /// The identity of the node's data directory.
     pub storage: StorageUuid,
-    /// `host:port` where other nodes reach it.
+    /// The `host:port` address for other nodes.
     pub peer_address: String,
-    /// `host:port` where clients reach it.
+    /// The `host:port` address for clients.
     pub client_address: String,
-    /// Its failure domain; empty if unknown.
+    /// The node's failure domain, or empty if unknown.
     pub zone: String,
-    /// The roles that it runs.
+    /// The roles that the node runs.
     pub roles: Roles,
-    /// The highest format level that it can do.
+    /// The highest format level that the node supports.
     pub level: u32,
 }
 
-/// See [`Command::SetRules`].
+/// The arguments of [`Command::SetRules`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SetRules {
-    /// The version of the table that these replace, so that two operators don't
-    /// overwrite each other.
+    /// The version of the table to replace. The check keeps concurrent operators from overwriting each other's changes.
     pub expected_version: u64,
     /// The whole new table.
     pub entries: Vec<RuleEntry>,

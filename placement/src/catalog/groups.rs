@@ -1,4 +1,4 @@
-//! Data groups.
+//! Commands that create and activate data groups.
 
 use caucus_ring::{Group, GroupId, GroupState, ReplicaId, VnodeSet};
 
@@ -46,9 +46,9 @@ pub(super) fn activate(cluster: &mut Cluster, id: GroupId) -> Verdict {
     Ok((Answer::GroupActivated, change))
 }
 
-/// Checks all records; the ids that are free after them.
+/// Validates all records and returns the next free ids.
 fn check(cluster: &Cluster, records: &[GroupRecord]) -> Result<(GroupId, ReplicaId), Refusal> {
-    // All vnodes for the first groups, none for later ones.
+    // The first groups must own all vnodes, and later groups none.
     let mut free = match cluster.groups.is_empty() {
         true => VnodeSet::full(cluster.settings.vnodes),
         false => VnodeSet::new(),
@@ -67,8 +67,7 @@ fn check(cluster: &Cluster, records: &[GroupRecord]) -> Result<(GroupId, Replica
     }
 }
 
-/// Ids rise within a command, so that "not below the next one" also means "not
-/// twice".
+/// Validates one record. Ids increase within a command, so comparing with the next free id also detects duplicates.
 fn check_one(
     cluster: &Cluster,
     record: &GroupRecord,

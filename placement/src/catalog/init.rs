@@ -1,4 +1,4 @@
-//! Creating the cluster.
+//! Cluster initialization.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,16 +11,16 @@ use super::nodes::NODE_ID_MAX;
 use super::state::Cluster;
 use super::{Answer, GroupFault, InitCluster, Refusal, Settings};
 
-/// The most data groups.
+/// The maximum number of data groups.
 pub const GROUPS_MAX: u32 = 4096;
-/// The most replicas of a group.
+/// The maximum number of replicas per group.
 pub const REPLICAS_PER_GROUP_MAX: u32 = 7;
 
 pub(super) fn init_cluster(cluster: &mut Option<Cluster>, init: InitCluster) -> Verdict {
     let cluster_id = init.settings.cluster_id;
     let answer = Answer::Initialized { cluster_id };
     if let Some(existing) = cluster {
-        // All that can't have changed since then; a repeated proposal is no error.
+        // Compare only the immutable settings. A repeated proposal is not an error.
         if existing.settings == init.settings {
             return Ok((answer, Change::Nothing));
         }
@@ -109,7 +109,7 @@ fn check_placement(replicas: &[Replica]) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Rules for the members of any group.
+/// Validates the member list of any group.
 pub(super) fn members(replicas: &[Replica]) -> Result<(), GroupFault> {
     if replicas.is_empty() || replicas.len() > REPLICAS_PER_GROUP_MAX as usize {
         return Err(GroupFault::ReplicaCount(replicas.len()));

@@ -9,21 +9,21 @@ use super::Catalog;
 use super::init::members;
 use super::state::Cluster;
 
-/// An invariant that doesn't hold.
+/// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the catalog is broken: {0}")]
+#[error("catalog invariant violated: {0}")]
 pub struct Violation(String);
 
 impl Catalog {
-    /// Whether all invariants hold.
+    /// Checks all invariants.
     pub fn check(&self) -> Result<(), Violation> {
         let Some(cluster) = &self.cluster else {
             return must(self.epoch == Epoch(0), || {
-                "an epoch without a cluster".to_owned()
+                "the epoch is set but the cluster is not initialized".to_owned()
             });
         };
         must(self.epoch > Epoch(0), || {
-            "a cluster without an epoch".to_owned()
+            "the cluster is initialized but the epoch is 0".to_owned()
         })?;
         cluster.check_nodes()?;
         cluster.check_groups()?;
@@ -31,7 +31,7 @@ impl Catalog {
         cluster.check_under_way()?;
         let map = self.map_content().map(ClusterMap::new);
         must(matches!(map, Some(Ok(_))), || {
-            format!("it makes no map: {map:?}")
+            format!("failed to build the cluster map: {map:?}")
         })
     }
 }
@@ -41,13 +41,13 @@ impl Cluster {
         let mut storages = BTreeSet::new();
         for (id, record) in &self.nodes {
             must(*id == record.node.id, || {
-                format!("node {id} is filed under another id")
+                format!("node {id} is stored under a different id")
             })?;
             must(id.0 > 0 && *id < self.next_node, || {
-                format!("node id {id} was never given")
+                format!("node id {id} was never allocated")
             })?;
             must(storages.insert(record.storage), || {
-                format!("node {id} shares its storage")
+                format!("node {id} shares its storage with another node")
             })?;
         }
         Ok(())
@@ -58,10 +58,10 @@ impl Cluster {
         self.check_members(GroupId::PLACEMENT, &self.placement, &mut ids)?;
         for (id, group) in &self.groups {
             must(*id == group.id, || {
-                format!("group {id} is filed under another id")
+                format!("group {id} is stored under a different id")
             })?;
             must(id.0 > 0 && *id < self.next_group, || {
-                format!("group id {id} was never given")
+                format!("group id {id} was never allocated")
             })?;
             self.check_members(*id, &group.replicas, &mut ids)?;
             for replica in &group.replicas {
@@ -70,7 +70,10 @@ impl Cluster {
                     .get(&replica.node)
                     .is_some_and(|r| r.node.roles.shard);
                 must(shard, || {
-                    format!("group {id} is on node {}, no shard", replica.node)
+                    format!(
+                        "group {id} has a replica on node {}, which lacks the shard role",
+                        replica.node
+                    )
                 })?;
             }
         }
@@ -87,7 +90,7 @@ impl Cluster {
         for replica in replicas {
             let given = replica.id.0 > 0 && replica.id < self.next_replica;
             must(given, || {
-                format!("replica id {} was never given", replica.id)
+                format!("replica id {} was never allocated", replica.id)
             })?;
             must(ids.insert(replica.id.0), || {
                 format!("replica id {} is used twice", replica.id)
@@ -101,12 +104,12 @@ impl Cluster {
             let group = self.group(*id);
             let role = |replica| Some(group.as_ref()?.replica(replica?)?.role);
             must(change.number < self.next_change, || {
-                format!("change {} was never begun", change.number)
+                format!("change {} was never started", change.number)
             })?;
             let (joins, leaves) = (role(change.joins), role(change.leaves));
             let are_there = change.joins.is_some() == joins.is_some()
                 && change.leaves.is_some() == leaves.is_some();
-            // Who leaves is a voter, or one that joined and was called back.
+            // The leaving replica is a voter, or a learner whose join was rolled back.
             let is_right = match (joins, leaves) {
                 (Some(joins), leaves) => {
                     joins == ReplicaRole::Learner && leaves != Some(ReplicaRole::Learner)
@@ -114,7 +117,9 @@ impl Cluster {
                 (None, leaves) => leaves.is_some(),
             };
             let is_right = is_right && are_there;
-            must(is_right, || format!("group {id} can't change so"))?;
+            must(is_right, || {
+                format!("group {id} has an invalid membership change")
+            })?;
         }
         let mut busy = BTreeSet::new();
         for (number, known) in &self.under_way.moves {
@@ -128,43 +133,52 @@ impl Cluster {
                 && busy.insert(known.from)
                 && busy.insert(known.to)
                 && vnodes.all(|v| self.owners.get(usize::from(v.0)) == Some(&owner));
-            must(is_right, || format!("move {number} can't be"))?;
+            must(is_right, || format!("move {number} is invalid"))?;
         }
         for planned in &self.under_way.planned {
             let mut vnodes = planned.vnodes.iter();
             let is_right = !planned.vnodes.is_empty()
                 && self.groups.contains_key(&planned.to)
                 && vnodes.all(|v| self.owners.get(usize::from(v.0)) == Some(&planned.from));
-            must(is_right, || format!("{planned:?} can't be"))?;
+            must(is_right, || format!("{planned:?} is invalid"))?;
         }
         if let Some(change) = &self.under_way.rules.change {
             must(change.rules.version() == self.rules.version() + 1, || {
-                format!("{change:?} can't follow the rules in force")
+                format!("{change:?} does not follow the current rules version")
             })?;
         }
         for group in &self.under_way.emptying {
             must(self.groups.contains_key(group), || {
-                format!("group {group} is emptied and not there")
+                format!("group {group} is being emptied but does not exist")
             })?;
         }
         for node in &self.under_way.draining {
             must(self.nodes.contains_key(node), || {
-                format!("node {node} is drained and not there")
+                format!("node {node} is being drained but does not exist")
             })?;
         }
         let both = self.removed.iter().find(|id| self.nodes.contains_key(id));
-        must(both.is_none(), || format!("a node was removed: {both:?}"))
+        must(both.is_none(), || {
+            format!("a removed node is still registered: {both:?}")
+        })
     }
 
     fn check_owners(&self) -> Result<(), Violation> {
         let full = self.owners.len() == self.settings.vnodes as usize;
-        must(full, || format!("{} owners", self.owners.len()))?;
+        must(full, || {
+            format!(
+                "the owner table has the wrong length: {}",
+                self.owners.len()
+            )
+        })?;
         for (vnode, owner) in self.owners.iter().enumerate() {
             let right = match self.groups.is_empty() {
                 true => *owner == GroupId::PLACEMENT,
                 false => self.groups.contains_key(owner),
             };
-            must(right, || format!("vnode {vnode} belongs to group {owner}"))?;
+            must(right, || {
+                format!("vnode {vnode} has an invalid owner, group {owner}")
+            })?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Nodes that leave the cluster.
+//! Commands that drain, replace and remove nodes.
 
 use caucus_ring::{FormatLevel, Group, GroupId, NodeId, ReplicaRole};
 
@@ -43,24 +43,24 @@ pub(super) fn change(cluster: &mut Cluster, node: NodeId, change: NodeChange) ->
     Ok((Answer::Done, Change::of_map(has_changed)))
 }
 
-/// Whoever takes a node's place stays, and can hold what that one has.
+/// Checks that the replacement is another node that is not draining and can host data replicas.
 fn check_heir(cluster: &Cluster, node: NodeId, heir: NodeId) -> Result<(), Refusal> {
     if !cluster.nodes.contains_key(&heir) {
         return Err(Refusal::UnknownNode(heir));
     }
     let why = if heir == node {
-        "is that node"
+        "is the same node"
     } else if cluster.under_way.draining.contains(&heir) {
         "is being drained itself"
     } else if !cluster.can_hold(GroupId(1), heir) {
-        "holds no replicas of data groups: see its roles"
+        "does not have the shard role"
     } else {
         return Ok(());
     };
     Err(Refusal::BadHeir { node, heir, why })
 }
 
-/// The groups need nodes for as many replicas as they have.
+/// Checks that enough nodes remain for the voters of the node's groups.
 fn check_rest(cluster: &Cluster, node: NodeId) -> Result<(), Refusal> {
     let is_drained = |id: &NodeId| *id == node || cluster.under_way.draining.contains(id);
     let voters = |group: &Group| {

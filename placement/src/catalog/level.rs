@@ -6,10 +6,10 @@ use super::change::{Change, Verdict};
 use super::state::Cluster;
 use super::{Answer, Refusal};
 
-/// Whoever proposes it has seen that all nodes can do `to`: the catalog can't, as a replica of an older release would drop
-/// what nodes say of it.
+/// Raises the format level. The proposer must have verified that all nodes support `to`. The catalog cannot check this,
+/// because a replica on an older release would drop the levels that nodes report.
 pub(super) fn raise(cluster: &mut Cluster, to: u32) -> Verdict {
-    // A replica that can't do it doesn't even know this command; it stops there.
+    // A replica on a release without format levels cannot decode this command, and stops at it.
     if to > FormatLevel::LATEST.number() {
         return Err(Refusal::Level {
             needed: to,
@@ -22,7 +22,7 @@ pub(super) fn raise(cluster: &mut Cluster, to: u32) -> Verdict {
     Ok((Answer::Done, change))
 }
 
-/// Refuses a node whose release doesn't reach the cluster's level.
+/// Rejects a node whose release does not support the cluster's level.
 pub(super) fn needed(cluster: &Cluster, can: u32) -> Result<(), Refusal> {
     let level = cluster.under_way.level;
     match can >= level {
@@ -31,7 +31,7 @@ pub(super) fn needed(cluster: &Cluster, can: u32) -> Result<(), Refusal> {
     }
 }
 
-/// Refuses what came with a later level.
+/// Rejects a command that needs a higher level than the cluster's.
 pub(super) fn needs(cluster: &Cluster, needed: FormatLevel) -> Result<(), Refusal> {
     let (needed, level) = (needed.number(), cluster.under_way.level);
     match level >= needed {

@@ -1,18 +1,17 @@
 //! The catalog: the replicated state of the placement group.
 //!
 //! ```text
-//!  Command ──▶ Catalog::apply ──▶ Outcome { answer, changed, effects }
+//!  Command ──▶ Catalog::apply ──▶ outcome { answer, changed, effects }
 //!                   │
-//!                   └──▶ cluster_map(): what routers and nodes follow
+//!                   └──▶ cluster_map(): the view that routers and nodes follow
 //! ```
 //!
-//! Pure: no clock, IO or randomness; ids, times and random numbers come in with
-//! the command. One door: [`Catalog::apply`], whose arms are calls into one file
-//! for each family of verbs. Only `apply` advances the epoch, and exactly when the
-//! cluster map changes. A refused command changes nothing.
+//! The module is pure: no clock, IO or randomness. Ids, times and random numbers arrive in the command.
+//! [`Catalog::apply`] is the only entry point, and it dispatches to one file per family of commands. Only `apply`
+//! advances the epoch, exactly when the cluster map changes. A rejected command changes nothing.
 //!
-//! Deliberately absent: deciding (the planner), liveness and load (they stay in
-//! memory), granting revisions (the oracle; here is only its ceiling).
+//! Out of scope are placement decisions (the planner), liveness and load (kept in memory), and granting revisions (the
+//! oracle; the catalog holds only its ceiling).
 
 mod apply;
 mod ceiling;

@@ -1,13 +1,13 @@
 //! Moves of vnodes between groups.
 //!
 //! ```text
-//!   begin ──▶ the groups copy ──▶ flip: the point of no return ──▶ the old group forgets ──▶ end
+//!   begin ──▶ the groups copy ──▶ flip: the commit point ──▶ the source deletes its copy ──▶ end
 //!     └──▶ abort
 //! ```
 //!
-//! The catalog decides: before a flip the old group can always go on as if nothing had been begun, after it only the new one
-//! can. Whoever asks for a step twice, or too late, hears what became of the move. One that has to begin anew gets another
-//! number, so that a flip that is on its way can't come true later.
+//! The catalog decides the outcome. Before the flip, the source can always resume as if the move had never started;
+//! after the flip, only the destination can serve the vnodes. A duplicate or late step returns the move's current
+//! state. A restarted move gets a new number, so that a delayed flip cannot take effect.
 
 use caucus_ring::{Epoch, FormatLevel, GroupId, GroupState, PlannedMove, VnodeMove, VnodeSet};
 
@@ -16,7 +16,7 @@ use super::command::{MoveStep, RetireGroup};
 use super::state::Cluster;
 use super::{Answer, MoveState, Refusal, level};
 
-/// The most vnodes of one move: they stand still together.
+/// The maximum number of vnodes per move. All of them are frozen at the same time.
 pub const MOVED_VNODES_MAX: usize = 256;
 
 pub(super) fn begin(
@@ -48,7 +48,7 @@ pub(super) fn begin(
     if let Some(vnode) = vnodes.iter().find(|vnode| owner(*vnode) != Some(from)) {
         return Err(Refusal::NotOwner { vnode, group: from });
     }
-    // One at a time: who waits for a vnode waits for one move.
+    // Each group has one move at a time, so a request for a frozen vnode waits for at most one move.
     let busy = [from, to]
         .iter()
         .find_map(|group| cluster.under_way.move_of(*group));
@@ -108,7 +108,7 @@ fn own(cluster: &mut Cluster, group: GroupId, vnodes: &VnodeSet) {
     }
 }
 
-/// Takes all vnodes off a group, as others take them; or lets it have some again.
+/// Marks a group to be emptied of its vnodes, or cancels that.
 pub(super) fn empty(cluster: &mut Cluster, group: GroupId, is_emptied: bool) -> Verdict {
     level::needs(cluster, FormatLevel::Moves)?;
     if is_emptied && is_retired(cluster, group) {
@@ -129,8 +129,8 @@ pub(super) fn empty(cluster: &mut Cluster, group: GroupId, is_emptied: bool) -> 
     Ok((Answer::Done, Change::of_map(has_changed)))
 }
 
-/// Lets a group go that was emptied. Whoever asks has seen that nothing is left in it, by the map of that epoch: none of its
-/// vnodes can have come back since.
+/// Removes an emptied group. The proposer found the group empty at the given epoch, so an unchanged epoch proves that
+/// no vnode has returned since.
 pub(super) fn retire(cluster: &mut Cluster, retire: RetireGroup, now: Epoch) -> Verdict {
     level::needs(cluster, FormatLevel::Moves)?;
     let RetireGroup { group, epoch } = retire;
@@ -148,7 +148,7 @@ pub(super) fn retire(cluster: &mut Cluster, retire: RetireGroup, now: Epoch) -> 
     Ok((Answer::Done, Change::Map))
 }
 
-/// Ids are never given out again.
+/// Whether a group has been removed. Group ids are never reused.
 fn is_retired(cluster: &Cluster, group: GroupId) -> bool {
     (GroupId(1)..cluster.next_group).contains(&group) && !cluster.groups.contains_key(&group)
 }

@@ -1,4 +1,4 @@
-//! Nodes.
+//! Node registration.
 
 use caucus_ring::{Node, NodeId};
 
@@ -6,13 +6,13 @@ use super::change::{Change, Verdict, bounds};
 use super::state::Cluster;
 use super::{Answer, NodeRecord, Refusal, RegisterNode, StorageUuid, level};
 
-/// The most nodes.
+/// The maximum number of nodes.
 pub const NODES_MAX: usize = 1024;
-/// The greatest node id.
+/// The maximum node id.
 pub const NODE_ID_MAX: u32 = 1_000_000;
-/// The longest address.
+/// The maximum length of an address.
 pub const ADDRESS_BYTES_MAX: usize = 255;
-/// The longest zone.
+/// The maximum length of a zone name.
 pub const ZONE_BYTES_MAX: usize = 63;
 
 pub(super) fn register(cluster: &mut Cluster, register: RegisterNode) -> Verdict {
@@ -42,8 +42,8 @@ pub(super) fn register(cluster: &mut Cluster, register: RegisterNode) -> Verdict
     Ok((answer, Change::Map))
 }
 
-/// The node's id. A storage is registered once and for ever under one id, so a lost answer to "give
-/// me an id" can be asked for again.
+/// Determines the node's id. A storage is permanently bound to one id, so a registration whose response was lost is
+/// safe to retry.
 fn identify(cluster: &Cluster, claimed: NodeId, storage: StorageUuid) -> Result<NodeId, Refusal> {
     let known = cluster
         .nodes
@@ -99,7 +99,7 @@ fn check_texts(register: &RegisterNode) -> Result<(), Refusal> {
     ] {
         let blank = value.chars().any(|c| c.is_whitespace() || c.is_control());
         if blank || !(min..=max).contains(&value.len()) {
-            // Cut, because the refusal travels and is logged.
+            // Truncate the value, because the error is sent and logged.
             let value = value.chars().take(ADDRESS_BYTES_MAX).collect();
             return Err(Refusal::BadText {
                 what,
@@ -112,7 +112,7 @@ fn check_texts(register: &RegisterNode) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// A node can't give up a role that replicas on it need.
+/// Checks that the node has a role, and keeps the roles that its replicas need.
 fn check_roles(cluster: &Cluster, id: NodeId, register: &RegisterNode) -> Result<(), Refusal> {
     let roles = register.roles;
     let has_data = cluster

@@ -1,4 +1,4 @@
-//! Results of commands to the catalog.
+//! The results of catalog commands.
 
 use caucus_ring::{
     ClusterId, Epoch, GroupId, NodeId, ReplicaId, Revision, RingError, RulesError, Vnode,
@@ -9,23 +9,23 @@ use super::StorageUuid;
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// For whoever proposed it.
+    /// The result for the proposer.
     pub answer: Result<Answer, Refusal>,
     /// The stored values that have to be written.
     pub changed: Changed,
-    /// The tasks that follow for the leader; followers drop them.
+    /// The effects for the leader to perform. Followers ignore them.
     pub effects: Vec<Effect>,
 }
 
-/// The stored values that a command changed. They are stored apart because the ceiling rises all
-/// the time and the catalog is large.
+/// The stored values that a command changed. They are stored separately because the ceiling changes constantly and the
+/// catalog is large.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Changed {
-    /// [`Catalog::encode`](super::Catalog::encode) gives other bytes.
+    /// Whether the output of [`Catalog::encode`](super::Catalog::encode) changed.
     pub catalog: bool,
-    /// [`Catalog::ceiling`](super::Catalog::ceiling) is greater.
+    /// Whether [`Catalog::ceiling`](super::Catalog::ceiling) increased.
     pub ceiling: bool,
-    /// [`Catalog::accounts`](super::Catalog::accounts) has a later version.
+    /// Whether [`Catalog::accounts`](super::Catalog::accounts) has a new version.
     pub accounts: bool,
 }
 
@@ -57,127 +57,127 @@ impl std::ops::BitOrAssign for Changed {
     }
 }
 
-/// A consequence of a change.
+/// An effect of a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Routers and nodes are to be told.
+    /// Routers and nodes must be notified of a new map.
     MapChanged {
         /// The new epoch.
         epoch: Epoch,
     },
-    /// The oracle may grant revisions up to here, if its own term proposed it.
+    /// The oracle may grant revisions up to the ceiling, if it was proposed in the oracle's own term.
     CeilingRaised {
         /// The new ceiling.
         ceiling: Revision,
     },
 }
 
-/// The answer to a command that wasn't refused.
+/// The result of a successful command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// Users and roles are as they are to be.
+    /// The change to users or roles is in effect.
     Accounts {
-        /// Their version.
+        /// The resulting accounts version.
         version: u64,
     },
     /// The cluster exists.
     Initialized {
-        /// Its id.
+        /// The cluster id.
         cluster_id: ClusterId,
     },
-    /// The node is known as this.
+    /// The node is registered.
     Registered {
-        /// Its id, for ever.
+        /// The node's permanent id.
         node: NodeId,
     },
-    /// The groups are decided.
+    /// The groups are recorded in the catalog.
     GroupsCreated,
-    /// The group counts as running.
+    /// The group is marked as active.
     GroupActivated,
-    /// The rules are in force, or are to come into force.
+    /// The rules are in force or pending.
     RulesSet {
-        /// Their version.
+        /// The version of the rules.
         version: u64,
     },
-    /// It is so.
+    /// The command succeeded or was already in effect.
     Done,
-    /// The change of replicas with this number is under way.
+    /// The membership change with this number is in progress.
     Changing(u64),
-    /// The move of vnodes with this number is under way.
+    /// The vnode move with this number is in progress.
     Moving(u64),
-    /// What became of a move of vnodes.
+    /// The current state of a vnode move.
     MoveIs(MoveState),
-    /// The ceiling is at least what was asked for.
+    /// The ceiling is at least the requested revision.
     Ceiling {
-        /// The ceiling as it is now.
+        /// The current ceiling.
         ceiling: Revision,
     },
 }
 
-/// How far a move of vnodes is.
+/// The state of a vnode move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MoveState {
-    /// The old group has the vnodes.
+    /// The source group owns the vnodes.
     Begun,
-    /// The new group has them.
+    /// The destination group owns the vnodes.
     Flipped,
-    /// It is done, or was taken back.
+    /// The move has completed or was aborted.
     Over,
 }
 
-/// A reason to change nothing.
+/// The reason why a command was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// Nothing goes before [`Command::InitCluster`](super::Command::InitCluster).
+    /// The command requires a prior [`Command::InitCluster`](super::Command::InitCluster).
     #[error("the cluster is not initialized yet")]
     NotInitialized,
-    /// A change of users or roles.
+    /// A change to users or roles was rejected.
     #[error(transparent)]
     Accounts(#[from] caucus_accounts::Refusal),
-    /// It exists, with another id or other settings.
-    #[error("the cluster exists already, with id {cluster_id} and other settings")]
+    /// The cluster already exists with a different id or different settings.
+    #[error("the cluster already exists, with id {cluster_id} and different settings")]
     AlreadyInitialized {
-        /// The id of the one that exists.
+        /// The id of the existing cluster.
         cluster_id: ClusterId,
     },
-    /// No such ring.
+    /// The number of vnodes is invalid.
     #[error(transparent)]
     Ring(#[from] RingError),
-    /// A number out of its bounds.
+    /// A number is out of bounds.
     #[error("{what} must be {min} to {max}, not {got}")]
     OutOfBounds {
-        /// Of what.
+        /// The name of the number.
         what: &'static str,
-        /// The number that was asked for.
+        /// The requested value.
         got: u64,
-        /// The least.
+        /// The minimum.
         min: u64,
-        /// The most.
+        /// The maximum.
         max: u64,
     },
-    /// An address or zone that is empty, too long or has blanks in it.
-    #[error("{what} {value:?} is not usable: it must be {min} to {max} bytes without blanks")]
+    /// An address or zone is empty, is too long or contains whitespace.
+    #[error("{what} {value:?} is invalid: it must be {min} to {max} bytes without whitespace")]
     BadText {
-        /// Of what.
+        /// The name of the field.
         what: &'static str,
-        /// The text as it was given.
+        /// The given value.
         value: String,
-        /// The shortest.
+        /// The minimum length.
         min: usize,
-        /// The longest.
+        /// The maximum length.
         max: usize,
     },
-    /// The node has another data directory than it registered with.
+    /// The node's data directory differs from the one that it registered with.
     #[error(
-        "node {node} is registered with storage {registered}, not {offered}: a node that lost \
-         its data directory must join under a new id, one that got another's must not start"
+        "node {node} is registered with storage {registered}, not {offered}: a node that lost its data \
+         directory must join under a new id, and a node must not start on another node's directory"
     )]
     OtherStorage {
         /// The node.
         node: NodeId,
-        /// The directory that the catalog knows.
+        /// The registered data directory.
         registered: StorageUuid,
-        /// The one that it came with.
+        /// The data directory that the node presented.
         offered: StorageUuid,
     },
     /// The data directory belongs to another node.
@@ -185,66 +185,67 @@ pub enum Refusal {
     StorageTaken {
         /// The directory.
         storage: StorageUuid,
-        /// The node that has it.
+        /// The node that owns the directory.
         owner: NodeId,
-        /// The node that came with it.
+        /// The node that presented the directory.
         node: NodeId,
     },
-    /// A node came without a role, or without one that its replicas need.
+    /// A node has no role, or lacks a role that its replicas need.
     #[error("node {node} needs the role {role}")]
     RoleMissing {
         /// The node.
         node: NodeId,
-        /// The role that is needed.
+        /// The missing role.
         role: &'static str,
     },
     /// No such group.
     #[error("there is no group {0}")]
     UnknownGroup(GroupId),
-    /// A group that can't be.
+    /// A group's definition or membership change is invalid.
     #[error("group {group}: {fault}")]
     Group {
         /// The group.
         group: GroupId,
-        /// The fault.
+        /// The reason.
         fault: GroupFault,
     },
     /// The first groups left some vnodes without an owner.
-    #[error("the first groups must own all vnodes, these leave {missing} without an owner")]
+    #[error("the first groups must own all vnodes, but {missing} have no owner")]
     VnodesMissing {
-        /// Their number.
+        /// The number of vnodes without an owner.
         missing: usize,
     },
     /// The rules aren't valid.
     #[error(transparent)]
     Rules(#[from] RulesError),
-    /// Someone else changed the rules.
+    /// The rules were changed concurrently.
     #[error("the routing rules are at version {current}, not {expected}")]
     RulesVersion {
-        /// The version as it is.
+        /// The current version.
         current: u64,
-        /// The version that the command was made for.
+        /// The version that the command expected.
         expected: u64,
     },
-    /// Not all nodes know what is asked for.
+    /// The command needs a higher format level than the cluster's.
     #[error(
-        "the cluster is at format level {level}, this needs {needed}: when all nodes run a release that has it, \
-         `caucus cluster upgrade` raises it"
+        "the cluster is at format level {level}, but this operation needs {needed}: upgrade all nodes, \
+         then run `caucus cluster upgrade`"
     )]
     Level {
-        /// The level that it came with.
+        /// The required level.
         needed: u32,
-        /// The level as it is.
+        /// The current level.
         level: u32,
     },
-    /// The node runs a release that can't read what the others write.
+    /// The node's release does not support the cluster's format level.
     #[error(
-        "the cluster is at format level {level}, the node's release goes up to {can}: it needs a newer one"
+        "the cluster is at format level {level}, but the node's release supports only up to {can}: \
+         upgrade the node"
     )]
     OlderRelease {
         /// The cluster's level.
         level: u32,
-        /// The highest level of the node.
+        /// The highest level that the node supports.
         can: u32,
     },
     /// No such node.
@@ -252,35 +253,36 @@ pub enum Refusal {
     UnknownNode(NodeId),
     /// The node was removed.
     #[error(
-        "node {0} was removed from the cluster: with an empty data directory and without a number it joins anew"
+        "node {0} was removed from the cluster: to rejoin, start it with an empty data directory and \
+         without a node id"
     )]
     Removed(NodeId),
-    /// The node's replicas would find no other place.
+    /// Too few nodes would remain for the node's replicas.
     #[error(
-        "without node {node} there are {rest} nodes for {} of {needed} replicas: add one first",
+        "without node {node}, only {rest} nodes remain for {} of {needed} replicas: add a node first",
         group_of(.group)
     )]
     TooFewNodes {
         /// The node.
         node: NodeId,
-        /// The group that needs the most.
+        /// The group that needs the most nodes.
         group: GroupId,
-        /// Its replicas.
+        /// The group's number of voters.
         needed: usize,
-        /// Nodes that are left for them.
+        /// The number of eligible nodes that would remain.
         rest: usize,
     },
-    /// The node can't take another one's place.
-    #[error("node {heir} can't take the place of node {node}: it {why}")]
+    /// The given node cannot be the replacement.
+    #[error("node {heir} cannot replace node {node}: it {why}")]
     BadHeir {
-        /// The node that leaves.
+        /// The node to replace.
         node: NodeId,
-        /// The other one.
+        /// The proposed replacement.
         heir: NodeId,
-        /// What is wrong with it.
+        /// The reason.
         why: &'static str,
     },
-    /// The node has replicas.
+    /// The node still hosts replicas.
     #[error(
         "node {node} has replicas of {replicas} groups{}: drain it first",
         also_placement(.in_placement)
@@ -288,46 +290,46 @@ pub enum Refusal {
     NodeInUse {
         /// The node.
         node: NodeId,
-        /// Data groups with a replica there.
+        /// The number of data groups with a replica on the node.
         replicas: usize,
-        /// Whether the placement group has one there too.
+        /// Whether the node also hosts a replica of the placement group.
         in_placement: bool,
     },
-    /// Its replicas are being changed, or it has only begun.
-    #[error(
-        "group {0} is getting other replicas, or has just been created: try again when that is done"
-    )]
+    /// The group has a membership change in progress or is still bootstrapping.
+    #[error("group {0} is changing its membership or is still starting: retry later")]
     Changing(GroupId),
-    /// Another move has one of the groups.
-    #[error("move {0} is under way in one of the two groups: try again when it is done")]
+    /// One of the groups is part of another move.
+    #[error("move {0} is in progress in one of the two groups: retry when it has finished")]
     Moving(u64),
-    /// A vnode that isn't where it is to be taken from.
+    /// The source group does not own a vnode.
     #[error("vnode {vnode} doesn't belong to group {group}")]
     NotOwner {
         /// The vnode.
         vnode: Vnode,
-        /// The group that it was to leave.
+        /// The source group.
         group: GroupId,
     },
-    /// A plan that was made by another map.
-    #[error("the plan was made for epoch {made} of the cluster, it is at {now}: make another one")]
+    /// The plan was computed from a different map.
+    #[error(
+        "the plan was made for epoch {made}, but the cluster is at epoch {now}: make a new plan"
+    )]
     StalePlan {
-        /// The epoch that it knows.
+        /// The plan's epoch.
         made: Epoch,
-        /// The epoch as it is.
+        /// The current epoch.
         now: Epoch,
     },
-    /// Nothing that is planned may begin.
-    #[error("an operator has paused it: `caucus rebalance resume` lets it go on")]
+    /// Rebalancing is paused, so no planned move may start.
+    #[error("rebalancing is paused: run `caucus rebalance resume`")]
     Paused,
-    /// A group that is to have no vnodes, or has them already.
-    #[error("vnodes can't go to group {0}: they are there already, or it is being removed")]
+    /// The destination group is being emptied or already owns the vnodes.
+    #[error("cannot move vnodes to group {0}: it already owns them or is being removed")]
     NoTarget(GroupId),
-    /// Somebody has to have the vnodes.
-    #[error("no group would be left without group {0}")]
+    /// At least one group must remain to own the vnodes.
+    #[error("cannot remove group {0}: no group would be left")]
     LastGroup(GroupId),
-    /// One table of rules at a time.
-    #[error("somebody is changing the routing rules: try again when that is done")]
+    /// Another routing rule change is in progress.
+    #[error("a routing rule change is in progress: retry when it has finished")]
     OtherRules,
 }
 
@@ -345,48 +347,48 @@ fn also_placement(also: &bool) -> &'static str {
     }
 }
 
-/// A fault of a group that a command wants.
+/// The reason why a group's definition or membership change is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GroupFault {
-    /// Its id is or was in use: the command was made from an older catalog.
-    #[error("its id is not free, the next free one is {next}")]
+    /// The group id is or was in use, so the command was built from an older catalog.
+    #[error("the id is taken; the next free id is {next}")]
     IdTaken {
-        /// Ids from here on are free.
+        /// The first free id.
         next: GroupId,
     },
-    /// A replica id is or was in use, or stands there twice.
-    #[error("replica id {id} is not free, the next free one is {next}")]
+    /// A replica id is or was in use, or appears twice in the command.
+    #[error("replica id {id} is taken; the next free id is {next}")]
     ReplicaIdTaken {
         /// The id.
         id: ReplicaId,
-        /// Ids from here on are free.
+        /// The first free id.
         next: ReplicaId,
     },
     /// Two replicas on one node.
     #[error("two replicas on node {0}")]
     NodeTwice(NodeId),
-    /// A node has none of its replicas.
-    #[error("it has no replica on node {0}")]
+    /// The group has no replica on the node.
+    #[error("no replica on node {0}")]
     NoReplicaOn(NodeId),
     /// The node is being drained.
     #[error("node {0} is being drained")]
     Draining(NodeId),
-    /// A replica on a node that can't have it.
+    /// A data replica is placed on a node without the shard role.
     #[error("node {0} is not registered with the role shard")]
     NoShardNode(NodeId),
-    /// A replica of the placement group on a node that can't have it.
+    /// A placement replica is placed on a node without the placement role.
     #[error("node {0} is not registered with the role placement")]
     NoPlacementNode(NodeId),
-    /// It would have too few replicas.
-    #[error("it needs {0} replicas: put one on another node instead")]
+    /// The group would have too few replicas.
+    #[error("at least {0} replicas are required: move the replica to another node instead")]
     Needed(usize),
-    /// No replica could vote.
+    /// The group would have no voter.
     #[error("no replica is a voter")]
     NoVoter,
     /// Too few or too many replicas.
-    #[error("{0} replicas")]
+    #[error("invalid number of replicas: {0}")]
     ReplicaCount(usize),
-    /// A vnode that another group owns, or that the ring doesn't have.
-    #[error("it can't own some of its vnodes: they belong to another group or don't exist")]
+    /// A vnode belongs to another group or does not exist in the ring.
+    #[error("some of its vnodes belong to another group or do not exist")]
     Vnodes,
 }

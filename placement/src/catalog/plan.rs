@@ -1,7 +1,7 @@
-//! Moves of vnodes that are to follow.
+//! The plan of pending vnode moves.
 //!
-//! A plan is decided once and carried out whoever leads: each move begins when both of its groups are free. What can't come
-//! true any more leaves it by itself.
+//! A plan is committed once and survives leader changes. Each move starts when both of its groups are free. Moves that
+//! have become impossible are pruned automatically.
 
 use caucus_ring::{Epoch, FormatLevel, GroupId, GroupState, PlannedMove, VnodeSet};
 
@@ -10,7 +10,7 @@ use super::command::Plan;
 use super::state::Cluster;
 use super::{Answer, Refusal, level};
 
-/// Takes the place of the plan before. It must fit the catalog as it is.
+/// Replaces the current plan. The new plan must be valid for the current catalog.
 pub(super) fn replace(cluster: &mut Cluster, plan: Plan, now: Epoch) -> Verdict {
     level::needs(cluster, FormatLevel::Moves)?;
     let Plan { epoch, mut moves } = plan;
@@ -60,7 +60,7 @@ fn check(cluster: &Cluster, moves: &[PlannedMove]) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Takes out of the plan what has begun, and what can't come true any more: other commands have seen to it.
+/// Removes from the plan the moves that have started, and those that other commands have made impossible.
 pub(super) fn prune(cluster: &mut Cluster) {
     let (under_way, owners) = (&mut cluster.under_way, &cluster.owners);
     if under_way.planned.is_empty() {

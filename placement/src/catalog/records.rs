@@ -1,12 +1,12 @@
-//! The catalog's records, as far as they hold more than the cluster map shows.
+//! The catalog records that hold more than the cluster map does.
 
 use std::fmt;
 
 use caucus_ring::{ClusterId, GroupId, Node, Replica, VnodeSet};
 use data_encoding::HEXLOWER;
 
-/// The identity of a data directory, drawn at random when it is created. A node id
-/// on another directory is another machine in disguise: it has lost its votes.
+/// The identity of a data directory, generated randomly at its creation. A node that reuses its id with another
+/// directory is effectively a different machine, because it has lost its Raft votes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StorageUuid(pub [u8; 16]);
 
@@ -25,22 +25,21 @@ impl fmt::Debug for StorageUuid {
 /// A registered node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeRecord {
-    /// The part of it that the cluster map shows.
+    /// The node's entry in the cluster map.
     pub node: Node,
-    /// Its data directory; never changes.
+    /// The identity of the node's data directory, which never changes.
     pub storage: StorageUuid,
 }
 
 /// A data group to create.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupRecord {
-    /// Its id: not below the catalog's next group id.
+    /// The group id, at least the catalog's next group id.
     pub id: GroupId,
-    /// Its first members, preferred leader first; ids not below the catalog's next
-    /// replica id.
+    /// The initial members, preferred leader first. Their ids are at least the catalog's next replica id.
     pub replicas: Vec<Replica>,
-    /// The vnodes that it owns from the start. Only the first groups own anything then: later ones
-    /// get their vnodes by moves.
+    /// The vnodes that the group owns initially. Only the first groups start with vnodes; later groups get theirs
+    /// through moves.
     pub vnodes: VnodeSet,
 }
 
@@ -49,12 +48,12 @@ pub struct GroupRecord {
 pub struct Settings {
     /// The id of the cluster.
     pub cluster_id: ClusterId,
-    /// Vnodes of the ring.
+    /// The number of vnodes in the ring.
     pub vnodes: u32,
-    /// Data groups to begin with; 0 means two for each shard node.
+    /// The initial number of data groups. 0 means two per shard node.
     pub groups_wanted: u32,
-    /// Replicas of a data group, if there are nodes enough.
+    /// The number of replicas per data group, if there are enough nodes.
     pub replication: u32,
-    /// The time of its creation, by its creator's clock (Unix time). For people only.
+    /// The creation time in Unix milliseconds, by the creator's clock. Informational only.
     pub created_at_ms: u64,
 }

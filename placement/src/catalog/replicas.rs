@@ -1,13 +1,13 @@
-//! Changes of a group's replicas.
+//! Membership changes of groups.
 //!
 //! ```text
-//!   change ──▶ joins: learner, leaves: voter ──▶ the group's leader makes Raft agree ──▶ end
-//!                └──▶ undo: who joined leaves ─────────────────────┘
+//!   change ──▶ joins: learner, leaves: voter ──▶ the group's leader reconfigures Raft ──▶ end
+//!                └──▶ undo: the learner leaves ────────────────────┘
 //! ```
 //!
-//! The catalog decides and the group follows, so that all leaders of the group want the same, however many there are on the
-//! way. A change that is taken back isn't gone: it becomes one in which nobody joins. The placement group changes as the others
-//! do.
+//! The catalog decides and the group follows, so successive leaders of the group all work toward the same membership. A
+//! rollback does not delete the change: it turns it into a change that only removes the joining replica. The placement
+//! group changes its membership in the same way.
 
 use caucus_planted as planted;
 use caucus_ring::{
@@ -42,7 +42,7 @@ pub(super) fn change(cluster: &mut Cluster, wanted: ChangeReplicas) -> Verdict {
     }
     let has_one = |node: NodeId| group.replica_on(node).is_some();
     if from.is_none_or(|from| !has_one(from)) && to.is_none_or(has_one) {
-        // It has moved already.
+        // The change is already in effect.
         return Ok((Answer::Done, Change::Nothing));
     }
     let fault = |fault| Refusal::Group { group: id, fault };
@@ -64,7 +64,7 @@ pub(super) fn change(cluster: &mut Cluster, wanted: ChangeReplicas) -> Verdict {
     };
     cluster.next_change += 1;
     if let Some(joins) = joins {
-        // Bounded by `joining`.
+        // `joining` rules out an overflow.
         cluster.next_replica = ReplicaId(joins.id.0 + 1).max(cluster.next_replica);
     }
     cluster.under_way.replicas.insert(id, change);
@@ -72,7 +72,7 @@ pub(super) fn change(cluster: &mut Cluster, wanted: ChangeReplicas) -> Verdict {
     Ok((Answer::Changing(change.number), Change::Map))
 }
 
-/// The replica that a node gets.
+/// Validates the destination node and returns its new learner replica.
 fn joining(cluster: &Cluster, group: &Group, node: NodeId) -> Result<Replica, GroupFault> {
     if group.replica_on(node).is_some() {
         return Err(GroupFault::NodeTwice(node));
@@ -112,7 +112,7 @@ pub(super) fn undo(cluster: &mut Cluster, ChangeId { group, number }: ChangeId) 
             cluster.next_change += 1;
             Ok((Answer::Changing(cluster.next_change - 1), Change::Map))
         }
-        // It is done, or taken back already.
+        // The change has already completed or been rolled back.
         None => Ok((Answer::Done, Change::Nothing)),
     }
 }
@@ -133,7 +133,7 @@ pub(super) fn end(cluster: &mut Cluster, ChangeId { group: id, number }: ChangeI
         replicas[joins].role = ReplicaRole::Voter;
     }
     match (joins, leaves) {
-        // Whoever comes takes the place in the order of preference too.
+        // The joining replica also takes the leaving replica's position in the leader preference order.
         (Some(joins), Some(leaves)) => {
             replicas.swap(joins, leaves);
             replicas.remove(joins);

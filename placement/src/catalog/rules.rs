@@ -1,14 +1,15 @@
-//! Routing rules.
+//! Routing rule changes.
 //!
-//! A key is where the rules put it, so rules can change only where there is no key whose place would change: not one is read or
-//! written by both tables.
+//! The rules determine where each key is stored, so they can change only if no existing key would be relocated. No key
+//! is ever read or written under both tables.
 //!
 //! ```text
-//!   set ──▶ each group that may have such a key looks ──▶ they stand still there, and it looks again ──▶ in force
-//!                          └──▶ there is one, or a group doesn't answer: all as before ◀──┘
+//!   set ──▶ affected groups scan for keys ──▶ they freeze the vnodes and scan again ──▶ in force
+//!                          └──▶ a key is found, or a group times out: old rules stay ◀──┘
 //! ```
 //!
-//! Nothing stands still before all have answered once. Either way a new version is in force at the end, and by it the groups know that they can go on.
+//! No vnode is frozen until all affected groups have completed the first scan. Both outcomes put a new version in
+//! force, which signals the groups to unfreeze.
 
 use caucus_ring::{FormatLevel, GroupId, Revision, Ring, Rules, RulesChange};
 
@@ -54,7 +55,8 @@ pub(super) fn set(cluster: &mut Cluster, set: SetRules) -> Verdict {
     Ok((Answer::RulesSet { version }, Change::Map))
 }
 
-/// Whoever tells it of a version that isn't being prepared is late: it hears of that by the map.
+/// Advances a rule change. A step for a version that is not pending is stale and ignored; its sender learns the outcome
+/// from the map.
 pub(super) fn step(cluster: &mut Cluster, version: u64, step: RulesStep) -> Verdict {
     let next = &mut cluster.under_way.rules;
     let Some(change) = &mut next.change else {
@@ -72,7 +74,7 @@ pub(super) fn step(cluster: &mut Cluster, version: u64, step: RulesStep) -> Verd
             if is_closed != change.is_closing {
                 return Ok((Answer::Done, Change::Nothing));
             }
-            // Vnodes that move would have to be looked at twice.
+            // Moving vnodes would have to be scanned twice.
             if let Some(number) = cluster.under_way.moves.keys().next() {
                 return Err(Refusal::Moving(*number));
             }

@@ -1,4 +1,4 @@
-//! The catalog's state and what can be read from it.
+//! The catalog's state and its accessors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,51 +10,49 @@ use caucus_ring::{
 
 use super::{NodeRecord, Settings};
 
-/// Members of the placement group, unless there are fewer nodes or an operator wants more.
+/// The size of the placement group, unless there are fewer nodes or an operator adds members.
 const PLACEMENT_REPLICAS: usize = 3;
 
 /// The replicated state of the placement group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Catalog {
-    /// Rises by one with each command that changes the cluster map; 0 only before
-    /// the cluster is initialized.
+    /// Increases by one with each command that changes the cluster map. 0 only before the cluster is initialized.
     pub(super) epoch: Epoch,
-    /// `None` before the cluster is initialized, never again after.
+    /// `None` only before the cluster is initialized.
     pub(super) cluster: Option<Cluster>,
-    /// No revision above it was granted, ever. Never goes down. Stored apart.
+    /// An upper bound on all revisions ever granted. It never decreases and is stored separately.
     pub(super) ceiling: Revision,
-    /// Users and roles. Stored apart, and known to no map.
+    /// Users and roles. They are stored separately and are not part of the map.
     pub(super) accounts: Accounts,
 }
 
-/// All but the epoch and the ceiling.
+/// The catalog state other than the epoch, the ceiling and the accounts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Cluster {
     pub(super) settings: Settings,
     pub(super) rules: Rules,
-    /// No two with one storage.
+    /// No two nodes share a storage.
     pub(super) nodes: BTreeMap<NodeId, NodeRecord>,
-    /// Replicas of one group are on different nodes, all of them registered shards.
+    /// A group's replicas are on distinct registered nodes with the shard role.
     pub(super) groups: BTreeMap<GroupId, Group>,
     pub(super) placement: Vec<Replica>,
-    /// One owner for each vnode: a group that exists, or nobody
-    /// ([`GroupId::PLACEMENT`]) for all of them while there are no groups.
+    /// The owner of each vnode: an existing group, or [`GroupId::PLACEMENT`] for all vnodes while no group exists.
     pub(super) owners: Vec<GroupId>,
-    /// Above all ids ever used, also those of what is gone.
+    /// Greater than every node id ever used, including those of removed nodes.
     pub(super) next_node: NodeId,
-    /// As `next_node`.
+    /// Like `next_node`, for groups.
     pub(super) next_group: GroupId,
-    /// As `next_node`.
+    /// Like `next_node`, for replicas.
     pub(super) next_replica: ReplicaId,
     pub(super) under_way: UnderWay,
-    /// Above the numbers of all changes of replicas and all moves.
+    /// Greater than the number of every membership change and vnode move.
     pub(super) next_change: u64,
-    /// Nodes that are no part of the cluster any more. They may still run, and don't know it.
+    /// The nodes that were removed from the cluster. They may still be running, unaware of their removal.
     pub(super) removed: BTreeSet<NodeId>,
 }
 
 impl Cluster {
-    /// A data group, or the placement group.
+    /// Looks up a data group or the placement group.
     pub(super) fn group(&self, id: GroupId) -> Option<Group> {
         match id {
             GroupId::PLACEMENT => Some(Group {
@@ -66,7 +64,7 @@ impl Cluster {
         }
     }
 
-    /// Gives a group other replicas.
+    /// Replaces a group's replicas.
     pub(super) fn set_replicas(&mut self, id: GroupId, replicas: Vec<Replica>) {
         match id {
             GroupId::PLACEMENT => self.placement = replicas,
@@ -78,8 +76,9 @@ impl Cluster {
         }
     }
 
-    /// The number of replicas that a group is to have at least, as far as there are nodes for them. Of the placement group
-    /// an odd one: an even one needs as many to be up as the next higher, and has one less.
+    /// Returns the minimum number of replicas that a group should have, limited by the eligible nodes. The number is
+    /// odd for the placement group, because an even size needs the same quorum as the next odd size and tolerates one
+    /// failure fewer.
     pub(super) fn replicas_wanted(&self, group: GroupId) -> usize {
         let nodes = self
             .nodes
@@ -104,27 +103,27 @@ impl Cluster {
 }
 
 impl Catalog {
-    /// The catalog before its first command.
+    /// Returns the empty catalog.
     pub fn new() -> Catalog {
         Catalog::default()
     }
 
-    /// The version of the cluster map.
+    /// Returns the version of the cluster map.
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// The oracle's ceiling.
+    /// Returns the oracle's ceiling.
     pub fn ceiling(&self) -> Revision {
         self.ceiling
     }
 
-    /// Users and roles.
+    /// Returns the users and roles.
     pub fn accounts(&self) -> &Accounts {
         &self.accounts
     }
 
-    /// The same with these users and roles.
+    /// Returns the catalog with these users and roles.
     pub fn with_accounts(self, accounts: Accounts) -> Catalog {
         Catalog { accounts, ..self }
     }
@@ -134,41 +133,41 @@ impl Catalog {
         self.cluster.is_some()
     }
 
-    /// The settings that were fixed at creation.
+    /// Returns the settings that were fixed at creation.
     pub fn settings(&self) -> Option<&Settings> {
         self.cluster.as_ref().map(|cluster| &cluster.settings)
     }
 
-    /// The routing rules in force.
+    /// Returns the routing rules in force.
     pub fn rules(&self) -> Option<&Rules> {
         self.cluster.as_ref().map(|cluster| &cluster.rules)
     }
 
-    /// All nodes, by id.
+    /// Returns all nodes, sorted by id.
     pub fn nodes(&self) -> impl Iterator<Item = &NodeRecord> {
         self.cluster
             .iter()
             .flat_map(|cluster| cluster.nodes.values())
     }
 
-    /// A node.
+    /// Looks up a node by id.
     pub fn node(&self, id: NodeId) -> Option<&NodeRecord> {
         self.cluster.as_ref()?.nodes.get(&id)
     }
 
-    /// All data groups, by id.
+    /// Returns all data groups, sorted by id.
     pub fn groups(&self) -> impl Iterator<Item = &Group> {
         self.cluster
             .iter()
             .flat_map(|cluster| cluster.groups.values())
     }
 
-    /// A data group.
+    /// Looks up a data group by id.
     pub fn group(&self, id: GroupId) -> Option<&Group> {
         self.cluster.as_ref()?.groups.get(&id)
     }
 
-    /// The placement group; `None` before the cluster is initialized.
+    /// Returns the placement group, or `None` before the cluster is initialized.
     pub fn placement(&self) -> Option<Group> {
         self.cluster.as_ref()?.group(GroupId::PLACEMENT)
     }
@@ -179,41 +178,41 @@ impl Catalog {
         cluster.is_some_and(|cluster| cluster.can_hold(group, node))
     }
 
-    /// The number of replicas that a group is to have at least.
+    /// Returns the minimum number of replicas that a group should have.
     pub fn replicas_wanted(&self, group: GroupId) -> usize {
         let cluster = self.cluster.as_ref();
         cluster.map_or(0, |cluster| cluster.replicas_wanted(group))
     }
 
-    /// What is being changed; the first level and nothing else before the cluster is initialized.
+    /// Returns the changes in progress. Before the cluster is initialized, there are none and the level is 1.
     pub fn under_way(&self) -> UnderWay {
         let cluster = self.cluster.as_ref();
         cluster.map_or_else(UnderWay::default, |cluster| cluster.under_way.clone())
     }
 
-    /// The owner of each vnode, by its number.
+    /// Returns the owner of each vnode, indexed by vnode.
     pub fn owners(&self) -> &[GroupId] {
         self.cluster.as_ref().map_or(&[], |cluster| &cluster.owners)
     }
 
-    /// The first group id that was never used.
+    /// Returns the first unused group id.
     pub fn next_group(&self) -> GroupId {
         self.cluster
             .as_ref()
             .map_or(GroupId(1), |cluster| cluster.next_group)
     }
 
-    /// The first replica id that was never used.
+    /// Returns the first unused replica id.
     pub fn next_replica(&self) -> ReplicaId {
         self.cluster
             .as_ref()
             .map_or(ReplicaId(1), |cluster| cluster.next_replica)
     }
 
-    /// The map that routers and nodes follow; `None` before the cluster is initialized. Copies
-    /// all of it: ask for it when the epoch has changed, not for each request.
+    /// Builds the cluster map, or returns `None` before the cluster is initialized. The whole map is copied, so call
+    /// this once per epoch and not per request.
     pub fn cluster_map(&self) -> Option<ClusterMap> {
-        // The invariants of the catalog contain those of the map.
+        // The catalog's invariants imply the map's.
         ClusterMap::new(self.map_content()?).ok()
     }
 
@@ -221,7 +220,7 @@ impl Catalog {
         let cluster = self.cluster.as_ref()?;
         let mut rules = cluster.under_way.rules.clone();
         if let Some(change) = &mut rules.change {
-            // It changes without a new epoch, and nobody else has to know.
+            // These fields change without a new epoch, and only the catalog needs them.
             (change.done, change.since) = (BTreeSet::new(), Revision(0));
         }
         Some(MapContent {

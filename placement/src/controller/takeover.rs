@@ -35,7 +35,7 @@ enum Stage {
     Replacing,
 }
 
-/// The next command that starts or completes a replacement.
+/// Returns the next command that starts or completes a replacement.
 pub(super) fn next(catalog: &Catalog, health: &Health) -> Option<Command> {
     let mut commands = takeovers(catalog, health).filter_map(|takeover| {
         let change = match takeover.stage {
@@ -46,12 +46,12 @@ pub(super) fn next(catalog: &Catalog, health: &Health) -> Option<Command> {
         };
         Some(Command::ChangeNode(takeover.old, change))
     });
-    // The new node may lack a role. A command that is refused at every step would block all repairs.
+    // The new node may lack a role. A command that is rejected at every step would block all repairs.
     commands.find(|command| catalog.clone().apply(command.clone()).answer.is_ok())
 }
 
-/// The health by which replicas are placed: a node that is being replaced is dead, and its successor stays empty until the
-/// replacement is decided.
+/// Returns the node health to use for replica placement: a node that is being replaced counts as dead, and its
+/// successor gets no replicas until the replacement is decided.
 pub(super) fn adjust(catalog: &Catalog, health: &Health) -> Health {
     let mut adjusted = health.clone();
     for Takeover { old, new, stage } in takeovers(catalog, health) {

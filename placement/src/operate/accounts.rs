@@ -1,4 +1,4 @@
-//! Users and roles: changed by operators, heard by all nodes.
+//! Applies operators' changes to users and roles, and propagates them to all nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,12 +17,12 @@ use crate::catalog::{Answer, Command};
 use crate::requests::{invalid, said, unavailable};
 use crate::service::Placement;
 
-/// The longest wait for news.
+/// The maximum time that a request waits for an accounts change.
 const NEWS_WAIT_MAX: Duration = Duration::from_secs(10);
-/// A node that hasn't heard of a change after so long is cut off, or stands still.
+/// A node that has not acknowledged a change within this time is partitioned or stalled.
 const HEARD_WITHIN: Duration = Duration::from_secs(4);
 
-/// The version that each node goes by, as it says itself.
+/// The accounts version that each node reports it is enforcing.
 #[derive(Debug)]
 pub(crate) struct Heard(watch::Sender<BTreeMap<NodeId, u64>>);
 
@@ -33,12 +33,12 @@ impl Default for Heard {
 }
 
 impl Placement {
-    /// Answered with the version that has the change, when all nodes that are up go by it: a right that is taken away is gone by
-    /// then.
+    /// Applies an accounts change and returns the new version once every live node enforces it. A revoked permission is
+    /// therefore gone when the response arrives.
     pub(super) async fn change_accounts(&self, asked: &Bytes) -> Response {
         let change = Changing::decode(asked.clone()).ok();
         let Some(change) = change.and_then(|changing| changing.change) else {
-            return invalid("a change of users or roles that is not known here".to_owned());
+            return invalid("unknown change to users or roles".to_owned());
         };
         match self.try_propose(&Command::ChangeAccounts(change)).await {
             Ok(Ok(Answer::Accounts { version })) => {
@@ -48,7 +48,7 @@ impl Placement {
                     ..Operated::default()
                 })
             }
-            Ok(Ok(_)) => unavailable("the catalog gave the answer of another command"),
+            Ok(Ok(_)) => unavailable("the catalog returned an unexpected result type"),
             Ok(Err(refusal)) => self.refused((word(&refusal), refusal.to_string())),
             Err(response) => response,
         }
@@ -68,12 +68,12 @@ impl Placement {
         if timeout(HEARD_WITHIN, all).await.is_err() {
             tracing::warn!(
                 version,
-                "not all nodes have heard of a change of users or roles"
+                "timed out waiting for all nodes to acknowledge a change to users or roles"
             );
         }
     }
 
-    /// Only the leader knows all that was answered to anybody.
+    /// Returns the accounts changes since a version. Only a confirmed leader is sure to have every acknowledged change.
     pub(crate) async fn accounts_since(&self, since: AccountsSince) -> Response {
         let leadership = self.group.leadership();
         if !leadership.here || self.group.confirm().await.is_err() {
@@ -88,7 +88,7 @@ impl Placement {
         let wait = Duration::from_millis(since.wait_ms.into()).min(NEWS_WAIT_MAX);
         let mut accounts = self.view.watch_accounts();
         let newer = accounts.wait_for(|accounts| accounts.version() > since.version);
-        // Without any the answer says that there are none.
+        // After a timeout, the response reports no changes.
         _ = timeout(wait, newer).await;
         let news = self.view.accounts().news(since.version);
         said(PlacementResponseBody::Accounts(news.encode_to_vec().into()))

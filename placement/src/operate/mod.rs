@@ -1,4 +1,4 @@
-//! What operators want to be done, and what groups say of changes of their replicas.
+//! Handles operator requests, and the progress reports of groups on membership changes and moves.
 
 pub(crate) mod accounts;
 mod routes;
@@ -24,10 +24,10 @@ use crate::planner;
 use crate::requests::{invalid, said, unavailable};
 use crate::service::Placement;
 
-/// For the votes when another node is to lead.
+/// The timeout for the election in a leadership transfer.
 const VOTES_WITHIN: Duration = Duration::from_secs(2);
 
-/// A refusal: the word for programs, and the sentence.
+/// A rejection: the machine-readable error code and the message.
 type Refused = (&'static str, String);
 
 impl Placement {
@@ -36,20 +36,20 @@ impl Placement {
         if !leadership.here {
             return self.not_leader(leadership.leader);
         }
-        // Who has just been elected may not know yet what an operator has seen.
+        // A newly elected leader may not yet have applied changes that the operator has seen.
         if self.group.confirm().await.is_err() {
             return self.not_leader(None);
         }
         let term = leadership.term;
         let Some(operation) = operate.operation else {
-            return invalid("an operation that is not known here".to_owned());
+            return invalid("unknown operation".to_owned());
         };
         let command = match &operation {
             Operation::Upgrade(_) => self.upgrade(term),
             Operation::MoveReplica(asked) => self.move_replica(asked, term),
             Operation::Node(asked) => match self.change_node(asked, term) {
                 Some(command) => command,
-                None => return invalid("a change of a node that is not known here".to_owned()),
+                None => return invalid("unknown node change".to_owned()),
             },
             Operation::TransferLead(asked) => return self.transfer_lead(asked.to).await,
             Operation::MoveVnodes(asked) => self.move_vnodes(asked),
@@ -74,7 +74,7 @@ impl Placement {
         let followed = match operation {
             _ if !is_done => Ok(()),
             Operation::Abort(_) => self.take_back().await,
-            // It has just become possible; without this the groups would be uneven for minutes.
+            // Rebalancing has just become possible. Without this call the groups would stay imbalanced for minutes.
             Operation::Pause(false) | Operation::EmptyGroup(EmptyGroup { undo: true, .. })
                 if self.limits.is_auto =>
             {
@@ -88,7 +88,7 @@ impl Placement {
         }
     }
 
-    /// Has the catalog do something, and says what came of it; `None`: there is nothing to do.
+    /// Proposes a command and builds the operator's response. `None` succeeds without a proposal.
     async fn done(&self, command: Option<Command>) -> Response {
         let answer = match &command {
             Some(command) => match self.try_propose(command).await {
@@ -97,7 +97,7 @@ impl Placement {
             },
             None => Ok(Answer::Done),
         };
-        tracing::info!(?command, ?answer, "an operator wants a change");
+        tracing::info!(?command, ?answer, "operator requested a change");
         let change = match answer {
             Ok(Answer::Changing(change) | Answer::Moving(change)) => change,
             Ok(_) => 0,
@@ -119,7 +119,7 @@ impl Placement {
         })
     }
 
-    /// Hands the lead of this group over. Who leads already keeps the lead.
+    /// Transfers leadership of the placement group. A transfer to the current leader is a no-op.
     async fn transfer_lead(&self, to: u32) -> Response {
         let leadership = self.group.leadership();
         let own = leadership.leader.unwrap_or(0);
@@ -142,7 +142,7 @@ impl Placement {
         let Some(heir) = heirs.iter().find(|heir| to == 0 || heir.node == to) else {
             let detail = match to {
                 0 => "the placement group has no other replica".to_owned(),
-                to => format!("node {to} has no replica with a vote in the placement group"),
+                to => format!("node {to} has no voter in the placement group"),
             };
             return answer(Err(("bad_target", detail)));
         };
@@ -175,7 +175,7 @@ impl Placement {
             })),
             Some(to) => Err((
                 "bad_target",
-                format!("node {to} has been silent for long: see that it runs"),
+                format!("node {to} is not sending heartbeats: check that it is running"),
             )),
         }
     }
@@ -187,7 +187,7 @@ impl Placement {
         groups.map_err(|error| ("unavailable", error.to_string()))
     }
 
-    /// The group that has moving vnodes says how far it is. Whatever it asks for, it hears what became of the move.
+    /// Handles a progress report from the source group of a move. The response always carries the move's current state.
     pub(crate) async fn hear_of_move(&self, news: MoveNews) -> Response {
         let step = match news.step() {
             Step::None => None,
@@ -202,7 +202,7 @@ impl Placement {
                 match self.try_propose(&command).await {
                     Ok(Ok(Answer::MoveIs(state))) => state,
                     Ok(Ok(_)) => {
-                        return unavailable("the catalog gave the answer of another command");
+                        return unavailable("the catalog returned an unexpected result type");
                     }
                     Ok(Err(refusal)) => return unavailable(&refusal.to_string()),
                     Err(response) => return response,
@@ -225,7 +225,8 @@ impl Placement {
         }))
     }
 
-    /// All nodes must have said that they can do the next level: who is away may come back with an older release.
+    /// Builds the command that raises the format level. Every node must have reported support for it, because an absent
+    /// node may return with an older release.
     fn upgrade(&self, term: u64) -> Result<Command, Refused> {
         let catalog = self.view.catalog();
         let health = self.reports.health(term, &catalog);
@@ -244,12 +245,12 @@ impl Placement {
         let mut reasons = Vec::new();
         if !silent.is_empty() {
             reasons.push(format!(
-                "nothing is known of {}: start it, or remove it",
+                "no report from {}: start it or remove it",
                 named(&silent)
             ));
         }
         if !older.is_empty() {
-            reasons.push(format!("{} has an older release", named(&older)));
+            reasons.push(format!("{} runs an older release", named(&older)));
         }
         match reasons.is_empty() {
             true => Ok(Command::RaiseLevel(FormatLevel::LATEST.number())),
@@ -257,7 +258,7 @@ impl Placement {
         }
     }
 
-    /// `None`: the sender knows changes that this release doesn't.
+    /// Builds the command for a node change, or returns `None` if this release does not know the change.
     fn change_node(&self, asked: &LeavingNode, term: u64) -> Option<Result<Command, Refused>> {
         let node = NodeId(asked.node);
         let change = match asked.change() {
@@ -273,10 +274,10 @@ impl Placement {
         let catalog = self.view.catalog();
         let health = self.reports.health(term, &catalog);
         if health.usable.contains(&node) {
-            let detail = format!("node {node} is up: drain it, and remove it then");
+            let detail = format!("node {node} is up: drain it before removing it");
             return Some(Err(("node_alive", detail)));
         }
-        // Its replicas are built elsewhere first; who asks again when that is done finds it empty.
+        // The node's replicas are rebuilt elsewhere first. Repeating the request afterwards removes the empty node.
         let placement = catalog.placement();
         let is_used = catalog
             .groups()
@@ -289,8 +290,8 @@ impl Placement {
         Some(Ok(Command::ChangeNode(node, change)))
     }
 
-    /// The leader of a group asks before each change of its members whether the catalog still wants it, and no other leader
-    /// has ended it.
+    /// Handles a group leader's report on a membership change. Before each step, the leader checks that the change is
+    /// still current and that no other leader has completed it.
     pub(crate) async fn hear_of_change(&self, news: ChangeNews) -> Response {
         let id = ChangeId {
             group: GroupId(news.group),
@@ -323,7 +324,7 @@ fn named(nodes: &[NodeId]) -> String {
     numbers.join(", ")
 }
 
-/// The word that programs rely on; those of the HTTP API.
+/// Returns the stable error code of a rejection, as used in the HTTP API.
 fn word(refusal: &Refusal) -> &'static str {
     match refusal {
         Refusal::Level { .. } => "mixed_versions",

@@ -1,4 +1,4 @@
-//! Routing rules, as operators change them and groups follow.
+//! Handles operators' routing rule changes, and the progress reports of groups on them.
 
 use caucus_api::placement::{Operated, Response, RulesNews, SetRoute};
 use caucus_ring::{GroupId, Revision, RuleEntry, wire};
@@ -8,11 +8,11 @@ use crate::catalog::{Answer, Command, Refusal, RulesStep, SetRules};
 use crate::requests::{invalid, unavailable};
 use crate::service::Placement;
 
-/// Others change the rules meanwhile.
+/// The maximum number of attempts when the rules are being changed concurrently.
 const TURNS_MAX: usize = 20;
 
 impl Placement {
-    /// Gives a prefix another rule, or none. Answered with the version under which the rules say so, once they are in force.
+    /// Sets or removes the rule for a prefix. Returns the version that the rules will have once the change is in force.
     pub(super) async fn set_route(&self, asked: &SetRoute) -> Response {
         let rule = wire::RuleEntry {
             prefix: asked.prefix.to_vec(),
@@ -23,13 +23,13 @@ impl Placement {
             0 => None,
             _ => match rule.try_into() {
                 Ok(rule) => Some(rule),
-                Err(_) => return invalid("a rule that is not known here".to_owned()),
+                Err(_) => return invalid("unknown routing rule kind".to_owned()),
             },
         };
         for _ in 0..TURNS_MAX {
             let catalog = self.view.catalog();
             let Some(rules) = catalog.rules() else {
-                return unavailable("there is no cluster yet");
+                return unavailable("the cluster is not initialized yet");
             };
             let current = rules.version();
             if let Some(wanted) = asked.version.filter(|wanted| *wanted != current) {
@@ -50,17 +50,17 @@ impl Placement {
                         ..Operated::default()
                     });
                 }
-                Ok(Ok(_)) => return unavailable("the catalog gave the answer of another command"),
-                // Somebody was faster.
+                Ok(Ok(_)) => return unavailable("the catalog returned an unexpected result type"),
+                // A concurrent change won, so retry.
                 Ok(Err(Refusal::RulesVersion { .. })) => {}
                 Ok(Err(refusal)) => return self.refused((word(&refusal), refusal.to_string())),
             }
         }
-        let why = "others change the routing rules all the time: try again";
+        let why = "too many concurrent routing rule changes: try again";
         self.refused(("in_progress", why.to_owned()))
     }
 
-    /// A group says how far it is with rules that are to come into force.
+    /// Handles a group's progress report on a pending rule change.
     pub(crate) async fn hear_of_rules(&self, news: RulesNews) -> Response {
         let step = match news.found.is_empty() {
             true => RulesStep::Done {

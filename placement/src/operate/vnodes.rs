@@ -1,4 +1,4 @@
-//! What operators want to be done with vnodes, and what is going to happen to them by itself.
+//! Handles operator requests on vnodes, and forecasts automatic moves.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::catalog::{Catalog, Command, MoveStep, Plan, Refusal};
 use crate::planner;
 use crate::service::Placement;
 
-/// Plans that are made one after the other, as each was stale when it came to the catalog.
+/// The maximum number of planning attempts when each plan is stale by the time it is applied.
 const PLANS_MAX: usize = 20;
 
 impl Placement {
@@ -37,13 +37,13 @@ impl Placement {
         let directory = self.reports.busiest(term, vnode);
         let directory = directory.map(|name| String::from_utf8_lossy(&name).into_owned());
         let busiest = directory.map_or_else(String::new, |name| {
-            format!(", and `{name}` is asked for most there")
+            format!(", and its busiest directory is `{name}`")
         });
         planner::Held {
             what: format!("vnode {vnode}"),
-            why: format!("alone it is more than the share of a group{busiest}"),
+            why: format!("its load alone exceeds a group's share{busiest}"),
             remedy:
-                "put new keys under a prefix whose keys are spread: `caucus route set PREFIX key`"
+                "write new keys under a prefix that is hashed by key: `caucus route set PREFIX key`"
                     .to_owned(),
         }
     }
@@ -68,7 +68,7 @@ impl Placement {
         })
     }
 
-    /// Takes a plan that somebody has made, or makes one now.
+    /// Applies the given plan, or computes and applies a new one.
     pub(super) async fn plan(&self, asked: placement::Plan, term: u64) -> Response {
         let made = match asked.epoch {
             0 => match self.even_out(term).await {
@@ -87,7 +87,7 @@ impl Placement {
             Err(refused) => return self.refused(refused),
         };
         let planned = plan.moves.iter().map(told_move).collect();
-        // One that was made here is the catalog's already, and does nothing once more.
+        // A plan computed here is already in the catalog and needs no second proposal.
         let command = (asked.epoch != 0).then_some(Command::Plan(plan));
         let mut response = self.done(command).await;
         if let Some(PlacementResponseBody::Operated(operated)) = &mut response.body
@@ -99,7 +99,7 @@ impl Placement {
         response
     }
 
-    /// Gives groups their share from now on; the plan for it.
+    /// Computes and commits a plan that balances the groups, and returns it.
     pub(super) async fn even_out(&self, term: u64) -> Result<Result<Plan, Refused>, Response> {
         for _ in 0..PLANS_MAX {
             let catalog = self.view.catalog();
@@ -113,7 +113,7 @@ impl Placement {
             }
             match self.try_propose(&Command::Plan(plan.clone())).await? {
                 Ok(_) => return Ok(Ok(plan)),
-                // Something has moved meanwhile.
+                // The map changed in the meantime, so plan again.
                 Err(Refusal::StalePlan { .. }) => {}
                 Err(refusal) => return Ok(Err((word(&refusal), refusal.to_string()))),
             }
@@ -122,7 +122,8 @@ impl Placement {
         Ok(Err(("in_progress", why.to_owned())))
     }
 
-    /// Ends the moves that have begun and can be taken back, once no more begin. The groups find out by the next map.
+    /// Clears the plan and aborts the moves that have not flipped. No new moves may be starting. Groups learn of the
+    /// abort from the next map.
     pub(super) async fn take_back(&self) -> Result<(), Response> {
         let under_way = self.view.catalog().under_way();
         let nothing = Command::Plan(Plan {
@@ -137,7 +138,7 @@ impl Placement {
         Ok(())
     }
 
-    /// Vnodes of one group go to another.
+    /// Builds the command that moves vnodes from one group to another.
     pub(super) fn move_vnodes(&self, asked: &MoveVnodes) -> Result<Command, Refused> {
         let catalog = self.view.catalog();
         let mut moved = BTreeMap::<GroupId, VnodeSet>::new();
@@ -148,11 +149,11 @@ impl Placement {
         let to = GroupId(asked.to);
         if catalog.under_way().emptying.contains(&to) {
             let detail = format!(
-                "group {to} is to have no vnodes: `caucus group remove {to} --undo` lets it have some"
+                "group {to} is being removed: cancel the removal with `caucus group remove {to} --undo`"
             );
             return Err(("bad_target", detail));
         }
-        // Those that are there already needn't go.
+        // Skip the vnodes that the destination already owns.
         let is_all_there = moved.len() == 1;
         moved.retain(|owner, _| *owner != to || is_all_there);
         let mut moved = moved.into_iter();
@@ -160,11 +161,11 @@ impl Placement {
             (Some((from, vnodes)), None) => {
                 Ok(Command::BeginMove(PlannedMove { from, to, vnodes }))
             }
-            (None, _) => Err(("bad_target", "name the vnodes that are to move".to_owned())),
+            (None, _) => Err(("bad_target", "specify the vnodes to move".to_owned())),
             (Some((one, _)), Some((other, _))) => Err((
                 "bad_target",
                 format!(
-                    "groups {one} and {other} both have some of them: move those of one group at a time"
+                    "the vnodes belong to both group {one} and group {other}: move them one group at a time"
                 ),
             )),
         }

@@ -1,30 +1,29 @@
-//! Putting the replicas of groups on nodes.
+//! Assigns the replicas of groups to nodes.
 
 use std::collections::BTreeSet;
 
 use caucus_ring::NodeId;
 
-/// A node that can take replicas.
+/// A node that can host replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// Its id.
+    /// The node id.
     pub node: NodeId,
-    /// Its zone. Empty: unknown, and then it counts as a zone of its own.
+    /// The node's zone. An empty zone is unknown and counts as a zone of its own.
     pub zone: String,
 }
 
-/// Chooses the nodes of `groups` groups of `replicas` members each (fewer if there
-/// are fewer nodes), preferred leader first.
+/// Chooses the nodes for `groups` groups of `replicas` members each (fewer if there are fewer nodes), preferred leader
+/// first.
 ///
-/// In this order: nodes of a group differ; their zones differ as far as there are
-/// zones; each node has as many replicas as the others; nodes share groups with
-/// many others, so that the work of a dead one is spread. Then leaders are shared
-/// out evenly, as far as the choice of members allows.
+/// The criteria, in order of priority: a group's nodes are distinct; its zones are distinct where possible; all nodes
+/// have equally many replicas; and each node shares groups with many others, which spreads the load after a failure.
+/// Leaders are then balanced as far as the chosen members allow.
 pub fn assign(candidates: &[Candidate], groups: usize, replicas: usize) -> Vec<Vec<NodeId>> {
     assign_beside(&[], candidates, groups, replicas)
 }
 
-/// The same beside groups that are there already, which stay as they are.
+/// Like `assign`, but takes the existing groups `others` into account without changing them.
 pub fn assign_beside(
     others: &[Vec<NodeId>],
     candidates: &[Candidate],
@@ -45,10 +44,10 @@ pub fn assign_beside(
     assigned.into_iter().map(names).collect()
 }
 
-/// The replicas that have been given out so far. Nodes by their index.
+/// The replicas assigned so far. Nodes are identified by index.
 struct Board<'c> {
     nodes: Vec<&'c Candidate>,
-    /// Replicas on each node.
+    /// The number of replicas on each node.
     held: Vec<usize>,
     /// The number of groups that two nodes share.
     shared: Vec<Vec<usize>>,
@@ -93,7 +92,7 @@ impl<'c> Board<'c> {
         }
     }
 
-    /// Counts a group that is there already.
+    /// Records an existing group.
     fn note(&mut self, members: &[NodeId]) {
         let place = |node: &NodeId| self.nodes.iter().position(|known| known.node == *node);
         let members: Vec<usize> = members.iter().filter_map(place).collect();
@@ -101,9 +100,9 @@ impl<'c> Board<'c> {
     }
 }
 
-/// Puts a leader first in each group: the member that leads least, and then, while
-/// one node leads two groups more than another, leads are handed along a chain of
-/// shared groups from the one to the other.
+/// Moves a leader to the front of each group. The initial choice is the member that leads the fewest groups. Then,
+/// while one node leads at least two groups more than another, leadership is shifted along a chain of shared groups
+/// from the first node to the second.
 fn lead_evenly(assigned: &mut [Vec<usize>], nodes: usize) {
     let mut leads = vec![0_usize; nodes];
     for members in assigned.iter_mut() {
@@ -113,8 +112,8 @@ fn lead_evenly(assigned: &mut [Vec<usize>], nodes: usize) {
             leads[members[0]] += 1;
         }
     }
-    // Each round takes a lead from a node that has two more than the one that gets
-    // it, so the sum of squares falls and this ends.
+    // Each round shifts one leadership to a node that has at least two fewer, so the sum of squares decreases and the
+    // loop terminates.
     while let Some(chain) = overload(assigned, &leads) {
         for (group, to) in chain {
             let members = &mut assigned[group];
@@ -127,8 +126,8 @@ fn lead_evenly(assigned: &mut [Vec<usize>], nodes: usize) {
     }
 }
 
-/// A chain of (group, its new leader) from a node that leads too much to one that
-/// leads at least two groups less; found breadth first, so it has no group twice.
+/// Finds a chain of (group, new leader) pairs from an overloaded node to one that leads at least two groups fewer. The
+/// search is breadth-first, so no group appears twice.
 fn overload(assigned: &[Vec<usize>], leads: &[usize]) -> Option<Vec<(usize, usize)>> {
     let mut busiest: Vec<usize> = (0..leads.len()).collect();
     busiest.sort_by_key(|&node| std::cmp::Reverse(leads[node]));
@@ -142,7 +141,7 @@ fn chain_from(
     assigned: &[Vec<usize>],
     leads: &[usize],
 ) -> Option<Vec<(usize, usize)>> {
-    // How each node was reached: by which group, from which leader.
+    // For each node, the group and the leader through which the search reached it.
     let mut reached: Vec<Option<(usize, usize)>> = vec![None; leads.len()];
     let mut queue = std::collections::VecDeque::from([from]);
     while let Some(leader) = queue.pop_front() {
@@ -184,7 +183,7 @@ mod tests {
         zones.iter().enumerate().map(node).collect()
     }
 
-    /// The greatest difference between two nodes.
+    /// Returns the largest difference between the counts of two nodes.
     fn uneven(candidates: &[Candidate], held: impl Iterator<Item = NodeId>) -> usize {
         let mut counts: BTreeMap<NodeId, usize> = candidates.iter().map(|c| (c.node, 0)).collect();
         for node in held {
@@ -237,19 +236,19 @@ mod tests {
     }
 
     #[test]
-    fn zones_differ_and_nodes_are_even_where_zones_are() {
+    fn replicas_span_zones_and_nodes_stay_balanced() {
         for groups in 1..=30 {
             check(&nodes(&["a", "b", "c"]), groups, 3, 1);
             check(&nodes(&["a", "b", "c", "a", "b", "c"]), groups, 3, 1);
             check(&nodes(&["a", "b", "c", "d"]), groups, 3, 1);
             check(&nodes(&["a", "a", "b", "b"]), groups, 3, 1);
-            // Zones come first: the only node of a zone is in every group.
+            // Zone diversity takes priority: the only node of a zone is in every group.
             check(&nodes(&["a", "b", "c", "c", "c"]), groups, 3, groups);
         }
     }
 
     #[test]
-    fn the_groups_of_a_node_are_shared_with_many() {
+    fn each_node_shares_groups_with_all_others() {
         let candidates = nodes(&[""; 6]);
         let assigned = assign(&candidates, 12, 3);
         for candidate in &candidates {
@@ -262,8 +261,8 @@ mod tests {
     }
 
     #[test]
-    fn leads_go_along_chains() {
-        // 0 leads three groups; only 1 can take one from it, only 2 one from 1.
+    fn leadership_shifts_along_chains() {
+        // Node 0 leads three groups. Only node 1 can take over from node 0, and only node 2 from node 1.
         let mut assigned = vec![vec![0, 1], vec![0, 1], vec![0, 1], vec![1, 2]];
         lead_evenly(&mut assigned, 3);
         let mut leads = [0; 3];
@@ -272,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_without_nodes_get_none() {
+    fn no_nodes_or_no_groups_assign_nothing() {
         assert_eq!(assign(&[], 2, 3), [vec![], vec![]]);
         assert_eq!(assign(&nodes(&["a"]), 0, 3), Vec::<Vec<NodeId>>::new());
     }

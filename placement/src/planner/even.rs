@@ -1,4 +1,4 @@
-//! Replicas that go to nodes with fewer, so that a node that comes takes its part.
+//! Balances replica counts across nodes, so that a new node takes its share.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,13 +6,15 @@ use caucus_ring::{FormatLevel, Group, GroupState, NodeId};
 
 use crate::catalog::{Catalog, ChangeReplicas, Command};
 
-/// Nodes that differ by fewer replicas stay as they are: an operator who puts one elsewhere isn't contradicted.
+/// The minimum difference in replica counts that triggers a move. Smaller differences are tolerated, so that an
+/// operator's manual move is not undone.
 const UNEVEN: usize = 3;
 
-/// The next replica of a data group that goes from the fullest node to the emptiest, if they differ by much. `usable`: nodes that
-/// are up.
+/// Returns the next move of a data replica from the fullest node to the emptiest, if their counts differ enough.
+/// `usable` holds the live nodes.
 ///
-/// Each step makes the sum of the squares smaller, so this comes to rest. No group is spread over fewer zones afterwards.
+/// Each step reduces the sum of squared counts, so the process converges. No move reduces the number of zones that a
+/// group spans.
 pub fn even(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Option<Command> {
     next(catalog, usable).map(Command::ChangeReplicas)
 }
@@ -27,7 +29,7 @@ pub(super) fn next(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Option<Chang
         let mut nodes = group.replicas.iter().map(|replica| replica.node);
         group.state == GroupState::Active && nodes.all(|node| usable.contains(&node))
     };
-    // Who lacks something comes first, and may come back.
+    // Repairs take priority, and an unavailable node may still return.
     if !catalog.groups().all(is_well) {
         return None;
     }
@@ -48,7 +50,7 @@ pub(super) fn next(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Option<Chang
         let from = nodes.iter().rev();
         from.map(move |from| (from, to))
     });
-    // An empty node has just come, or was drained.
+    // The threshold is lower for an empty node, which is new or was drained.
     let is_uneven = |((many, _), (few, _)): &(&(usize, NodeId), &(usize, NodeId))| {
         let least = if *few == 0 { UNEVEN - 1 } else { UNEVEN };
         *many >= few + least
@@ -60,7 +62,7 @@ pub(super) fn next(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Option<Chang
             let is_there = group.replica_on(*from).is_some() && group.replica_on(*to).is_none();
             is_there && zones(catalog, group, Some((*from, *to))) >= zones(catalog, group, None)
         };
-        // Who leads stays, if there is another.
+        // Avoid moving a preferred leader if another replica qualifies.
         let groups = catalog.groups().filter(movable);
         let group = groups.min_by_key(|group| (group.preferred_leader() == Some(*from), group.id));
         group.map(|group| ChangeReplicas {
@@ -71,7 +73,7 @@ pub(super) fn next(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Option<Chang
     })
 }
 
-/// The zones that a group is in, when one of its replicas has gone from one node to another.
+/// Returns the number of zones that a group spans after moving one replica between the given nodes.
 fn zones(catalog: &Catalog, group: &Group, moved: Option<(NodeId, NodeId)>) -> usize {
     let nodes = group.replicas.iter().map(|replica| match moved {
         Some((from, to)) if replica.node == from => to,

@@ -1,4 +1,4 @@
-//! Whatever isn't as it is meant to be, and what holds it up: for an operator who asks why nothing moves.
+//! Explains to an operator which changes are pending and what blocks them.
 
 use std::collections::BTreeSet;
 
@@ -7,18 +7,18 @@ use caucus_ring::{FormatLevel, Group, GroupId, NodeId, Vnode};
 use super::{Weights, balance};
 use crate::catalog::Catalog;
 
-/// Something that isn't done, or not yet.
+/// A pending or blocked change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Held {
-    /// What it is about.
+    /// The subject of the change.
     pub what: String,
-    /// The reason that it stands still, or what it is waiting for.
+    /// The reason why the change is blocked or waiting.
     pub why: String,
-    /// Something to do about it; empty: it goes on by itself.
+    /// The action that the operator can take. Empty if the change proceeds automatically.
     pub remedy: String,
 }
 
-/// All that an operator may wait for, with its reason. `usable`: nodes that are up.
+/// Returns all pending changes with their reasons. `usable` holds the live nodes.
 pub fn explain(catalog: &Catalog, usable: &BTreeSet<NodeId>, weights: &Weights) -> Vec<Held> {
     let under_way = catalog.under_way();
     let mut found = Vec::new();
@@ -31,15 +31,15 @@ pub fn explain(catalog: &Catalog, usable: &BTreeSet<NodeId>, weights: &Weights) 
     };
     if !under_way.supports(FormatLevel::Moves) {
         say(
-            "replicas and vnodes".to_owned(),
-            "nodes may still go back to the release before, which doesn't move them".to_owned(),
+            "replica and vnode moves".to_owned(),
+            "the cluster's format level still allows a downgrade to a release that does not support moves".to_owned(),
             "caucus cluster upgrade",
         );
     }
     if under_way.is_paused {
         say(
-            "whatever moves by itself".to_owned(),
-            "an operator has paused it".to_owned(),
+            "automatic rebalancing".to_owned(),
+            "paused by an operator".to_owned(),
             "caucus rebalance resume",
         );
     }
@@ -47,8 +47,8 @@ pub fn explain(catalog: &Catalog, usable: &BTreeSet<NodeId>, weights: &Weights) 
         let id = record.node.id;
         say(
             format!("node {id}"),
-            "it is silent, and gets nothing new".to_owned(),
-            &format!("start it, or `caucus node remove {id} --dead`"),
+            "the node is silent and receives no new replicas".to_owned(),
+            &format!("start the node, or run `caucus node remove {id} --dead`"),
         );
     }
     for (id, change) in &under_way.replicas {
@@ -56,9 +56,9 @@ pub fn explain(catalog: &Catalog, usable: &BTreeSet<NodeId>, weights: &Weights) 
         let node = |replica| Some(group.as_ref()?.replica(replica?)?.node);
         let why = match node(change.joins) {
             Some(node) => {
-                format!("node {node} is getting its data and has to keep up before it votes")
+                format!("node {node} is catching up as a learner before it becomes a voter")
             }
-            None => "a replica is leaving".to_owned(),
+            None => "a replica is being removed".to_owned(),
         };
         say(format!("the replicas of {}", name(*id)), why, "");
     }
@@ -75,15 +75,16 @@ pub fn explain(catalog: &Catalog, usable: &BTreeSet<NodeId>, weights: &Weights) 
     let is_resting = under_way.moves.is_empty() && under_way.planned.is_empty();
     if is_resting && !balance(catalog, weights).is_empty() {
         found.push(Held {
-            what: "vnodes of groups that have more than their share".to_owned(),
-            why: "they go when a group has been a tenth off for ten minutes, an hour after the last ones".to_owned(),
+            what: "vnodes of overloaded groups".to_owned(),
+            why: "rebalancing starts when a group has been 10% off its share for ten minutes, at least an \
+             hour after the last move".to_owned(),
             remedy: "caucus rebalance apply".to_owned(),
         });
     }
     found
 }
 
-/// The vnode that alone is more than the share of a group, if there is one: it can go to another group, and not be divided.
+/// Returns the vnode whose weight alone exceeds a group's share, if any. Such a vnode can be moved but not split.
 pub fn heaviest(catalog: &Catalog, weights: &Weights) -> Option<Vnode> {
     let vnodes = (0..).map(Vnode).take(catalog.owners().len());
     let vnodes: Vec<(u64, Vnode)> = vnodes.map(|vnode| (weights.of(vnode), vnode)).collect();
@@ -93,22 +94,25 @@ pub fn heaviest(catalog: &Catalog, weights: &Weights) -> Option<Vnode> {
     (groups > 1 && weight > total / groups).then_some(vnode)
 }
 
-/// Vnodes on their way to other groups.
+/// Explains the running and planned vnode moves, and the groups being emptied.
 fn of_vnodes(catalog: &Catalog) -> Vec<Held> {
     let under_way = catalog.under_way();
     let moves = under_way.moves.values().map(|known| {
         let why = match known.is_flipped {
-            false => format!("they are being copied to group {}", known.to),
-            true => format!("group {} has them, the old one is cleaning up", known.to),
+            false => format!("being copied to group {}", known.to),
+            true => format!(
+                "moved to group {}; the source group is cleaning up",
+                known.to
+            ),
         };
         let what = format!("{} vnodes of group {}", known.vnodes.len(), known.from);
         (what, why)
     });
     let planned = under_way.planned.iter().map(|planned| {
         let why = match under_way.is_paused {
-            true => format!("they go to group {} when the pause is over", planned.to),
+            true => format!("will move to group {} when rebalancing resumes", planned.to),
             false => format!(
-                "they go to group {} when both groups have no other move",
+                "will move to group {} when neither group has another move",
                 planned.to
             ),
         };
@@ -122,10 +126,11 @@ fn of_vnodes(catalog: &Catalog) -> Vec<Held> {
     let emptying = under_way.emptying.iter().map(|group| {
         let vnodes = catalog.owners().iter().filter(|owner| *owner == group);
         let why = match vnodes.count() {
-            0 => "it has no vnodes, and goes when its last transactions have ended".to_owned(),
-            vnodes => format!("{vnodes} vnodes have yet to leave it"),
+            0 => "the group has no vnodes and is deleted when its last transactions finish"
+                .to_owned(),
+            vnodes => format!("{vnodes} vnodes remain to be moved"),
         };
-        (format!("group {group}, which was removed"), why)
+        (format!("group {group}, which is being removed"), why)
     });
     let held = moves
         .chain(planned)
@@ -145,7 +150,7 @@ fn name(group: GroupId) -> String {
     }
 }
 
-/// The reason that a group's replicas don't get where they should, and the remedy.
+/// Returns the reason why a group's needed membership change has not started, and the remedy.
 fn stuck(
     catalog: &Catalog,
     group: &Group,
@@ -164,7 +169,7 @@ fn stuck(
     }
     if 2 * live <= group.replicas.len() {
         return Some((
-            "most of them are silent: without them it can change nothing",
+            "a majority of the replicas are silent, and a membership change needs a quorum",
             "start their nodes",
         ));
     }
@@ -174,9 +179,9 @@ fn stuck(
     };
     match usable.iter().any(is_free) {
         true => Some((
-            "others come first: few groups at a time get other replicas",
+            "waiting for other groups: the number of concurrent membership changes is limited",
             "",
         )),
-        false => Some(("no node that is up could take another one", "add a node")),
+        false => Some(("no node that is up can host another replica", "add a node")),
     }
 }

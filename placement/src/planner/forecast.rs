@@ -1,4 +1,4 @@
-//! What is going to move by itself, for who wants to know before it does.
+//! Predicts the automatic moves before they happen.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,18 +7,18 @@ use caucus_ring::{FormatLevel, GroupId, NodeId, PlannedMove, VnodeSet};
 use super::{Limits, Weights, even, rebalance};
 use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command, MoveStep};
 
-/// The way of the ring from here to its rest, if nothing else changes.
+/// The moves that lead to a balanced cluster, if nothing else changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Forecast {
-    /// Replicas that are going to nodes with fewer.
+    /// The replica moves to nodes with fewer replicas.
     pub replicas: Vec<ChangeReplicas>,
-    /// What hasn't begun to move. It may go in smaller parts.
+    /// The vnode moves that have not started. They may run in smaller batches.
     pub moves: Vec<PlannedMove>,
-    /// Whoever or whatever holds it up, and what to do about it; `None`: it goes on.
+    /// The reason why the moves are blocked, and the remedy. `None` if they are proceeding.
     pub waits_for: Option<&'static str>,
 }
 
-/// Looks ahead. Nothing is changed. `usable`: nodes that are up.
+/// Simulates the planner without changing the catalog. `usable` holds the live nodes.
 pub fn forecast(
     catalog: &Catalog,
     usable: &BTreeSet<NodeId>,
@@ -59,18 +59,17 @@ pub fn forecast(
     let waits_for = if moves.is_empty() && replicas.is_empty() {
         None
     } else if !under_way.supports(FormatLevel::Moves) {
-        Some("nodes may still go back to the release before: `caucus cluster upgrade` ends that")
+        Some("the cluster's format level does not support moves: run `caucus cluster upgrade`")
     } else if !under_way.replicas.is_empty() {
-        Some("replicas are on their way to other nodes: vnodes go on when they are there")
+        Some("replicas are moving to other nodes: vnode moves resume afterwards")
     } else if !limits.is_auto && !moves.iter().any(is_asked_for) {
-        Some(
-            "`balance.auto` is off where the placement group is led: only an operator moves something",
-        )
+        Some("`balance.auto` is off on the placement leader: only operators start moves")
     } else if under_way.is_paused && !moves.iter().any(is_asked_for) {
-        Some("an operator has paused it: `caucus rebalance resume` lets it go on")
+        Some("rebalancing is paused: run `caucus rebalance resume`")
     } else if !moves.is_empty() && !begins() {
         Some(
-            "it begins by itself when a group has been a tenth off its share for ten minutes: `caucus rebalance apply` begins now",
+            "rebalancing starts when a group has been 10% off its share for ten minutes: run `caucus \
+             rebalance apply` to start now",
         )
     } else {
         None
@@ -82,7 +81,7 @@ pub fn forecast(
     }
 }
 
-/// The same when all that is under way has ended, and nothing holds it up.
+/// Returns the catalog as it would be with all changes in progress completed and nothing blocking new ones.
 fn settled(catalog: &Catalog) -> Catalog {
     let mut future = catalog.clone();
     let under_way = catalog.under_way();

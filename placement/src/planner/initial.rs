@@ -1,4 +1,4 @@
-//! The first groups of a cluster.
+//! Plans the initial groups of a cluster.
 
 use std::collections::BTreeSet;
 
@@ -9,26 +9,25 @@ use super::spread::by_weight;
 use super::{Plan, PlannedGroup, Step};
 use crate::catalog::{Catalog, Command, GROUPS_MAX, GroupRecord, Settings};
 
-/// Data groups for each shard node, unless the cluster's creator says otherwise.
+/// The default number of data groups per shard node.
 pub const GROUPS_PER_NODE_DEFAULT: usize = 2;
 
-/// A reason to have no plan for the first groups.
+/// The reason why groups cannot be planned.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unplannable {
-    /// There is no cluster yet.
+    /// The cluster is not initialized.
     #[error("the cluster is not initialized yet")]
     NotInitialized,
-    /// It is past its beginning.
-    #[error("the cluster has data groups already")]
+    /// The initial groups already exist.
+    #[error("the cluster already has data groups")]
     GroupsExist,
-    /// Nobody to hold replicas.
+    /// No node can host replicas.
     #[error("no usable node has the role shard")]
     NoShardNode,
 }
 
-/// Plans the first groups on those `usable` nodes that are shards: as many groups as
-/// the settings want, of as many replicas (fewer if there are fewer nodes), owning
-/// the ring between them in shares that are even by arc length.
+/// Plans the initial groups on the `usable` shard nodes. The settings determine the number of groups and replicas
+/// (fewer replicas if there are fewer nodes). The groups divide the ring evenly by arc length.
 pub fn initial(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Result<Plan, Unplannable> {
     let settings = catalog.settings().ok_or(Unplannable::NotInitialized)?;
     let ring = Ring::shared(settings.vnodes).map_err(|_| Unplannable::NotInitialized)?;
@@ -53,7 +52,7 @@ pub fn initial(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Result<Plan, Unp
     })
 }
 
-/// Adds groups without vnodes to those that are there; they get some by moves.
+/// Plans additional groups. They start without vnodes and receive them through moves.
 pub fn more_groups(
     catalog: &Catalog,
     usable: &BTreeSet<NodeId>,
@@ -73,7 +72,7 @@ pub fn more_groups(
     Ok(Command::CreateGroups(records(catalog, assigned)))
 }
 
-/// The next groups, on these nodes.
+/// Builds records with the next free ids for groups on the assigned nodes.
 fn records(catalog: &Catalog, assigned: Vec<Vec<NodeId>>) -> Vec<GroupRecord> {
     let mut next_replica = catalog.next_replica().0;
     let mut replica = |node| {
@@ -112,13 +111,13 @@ fn group_count(settings: &Settings, nodes: usize) -> usize {
         0 => nodes.saturating_mul(GROUPS_PER_NODE_DEFAULT),
         wanted => wanted as usize,
     };
-    // No group without a vnode.
+    // Every group needs at least one vnode.
     wanted
         .min(GROUPS_MAX as usize)
         .min(settings.vnodes as usize)
 }
 
-/// The vnodes of each group and the length of their arcs.
+/// Returns the vnodes of each group and their total arc length.
 fn shares(ring: &Ring, groups: usize) -> Vec<(VnodeSet, u128)> {
     let mut shares = vec![(VnodeSet::new(), 0); groups];
     let bins = by_weight(ring.arcs(), groups);

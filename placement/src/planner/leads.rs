@@ -1,4 +1,4 @@
-//! Leads that should go to other nodes: after a restart the last node has none, and its peers have its work.
+//! Balances leaders across nodes. After a rolling restart, the last node leads no group and its peers carry its load.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,10 +7,10 @@ use caucus_ring::{GroupId, NodeId, ReplicaRole, Vnode};
 use super::Weights;
 use crate::catalog::Catalog;
 
-/// The group whose lead should go to another node, and that node, if this makes much of a difference. `leaders`: the nodes that
-/// lead; `usable`: nodes that are up.
+/// Returns a group whose leadership should be transferred and the target node, if the gain is significant. `leaders`
+/// maps groups to their leaders' nodes, and `usable` holds the live nodes.
 ///
-/// Each step makes the most that a node has smaller, or that of fewer nodes, so this comes to rest.
+/// Each step reduces the maximum node load or the number of nodes at that maximum, so the process converges.
 pub fn lead(
     catalog: &Catalog,
     leaders: &BTreeMap<GroupId, NodeId>,

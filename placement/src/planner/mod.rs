@@ -1,14 +1,14 @@
-//! The planner: what should be where.
+//! The planner, which decides where replicas and vnodes belong.
 //!
-//! Pure: (catalog, who is usable) to a [`Plan`]. A plan is a value: it can be
-//! printed, costed, refused, and carried out later, one step at a time, by the
-//! controller. The same input always gives the same plan.
+//! The planner is a pure, deterministic function from the catalog and the usable nodes to a [`Plan`]. A plan is a
+//! value: it can be printed, costed, rejected, or executed later by the controller, one step at a time.
 //!
-//! One file for each occasion: [`initial`], [`repair()`], [`even()`], [`rebalance()`], which goes by [`Weights`]; [`forecast()`]
-//! looks ahead, and [`explain()`] says what holds all that up. The first is on two
-//! arithmetics: [`spread`](spread::by_weight) shares weights among bins, [`assign`](assign::assign) puts replicas on nodes.
+//! Each kind of plan has its own file: [`initial`], [`repair()`], [`even()`] and [`rebalance()`], which uses
+//! [`Weights`]. [`forecast()`] predicts future moves, and [`explain()`] reports what blocks them. The initial plan
+//! builds on two algorithms: [`spread`](spread::by_weight) distributes weights among bins, and
+//! [`assign`](assign::assign) places replicas on nodes.
 //!
-//! Deliberately absent: doing anything, and knowing the time.
+//! The planner executes nothing and reads no clock.
 
 pub mod assign;
 mod even;
@@ -32,15 +32,15 @@ pub use rebalance::{balance, is_uneven, rebalance};
 pub use repair::repair;
 pub use weights::{VnodeLoad, Weights};
 
-/// The work that the planner gives a cluster at a time.
+/// The limits on concurrent rebalancing work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Replicas and vnodes go where there are fewer by themselves; else only what an operator asks for moves, and what has lost a
-    /// node.
+    /// Whether replicas and vnodes are rebalanced automatically. If not, only operator requests and repairs after a
+    /// node loss move data.
     pub is_auto: bool,
-    /// Moves of vnodes: each is work for two groups.
+    /// The maximum number of concurrent vnode moves. Each move loads two groups.
     pub moves: usize,
-    /// Groups that get other replicas: each copy is work for two nodes.
+    /// The maximum number of concurrent membership changes. Each copy loads two nodes.
     pub replica_changes: usize,
 }
 

@@ -6,52 +6,51 @@ use caucus_ring::Epoch;
 
 use crate::catalog::{Command, GroupRecord};
 
-/// Steps that are decided and not yet done.
+/// Steps that are decided but not yet executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// The catalog's epoch that it was made from. The catalog refuses steps that
-    /// don't fit it any more.
+    /// The catalog epoch that the plan was computed from. The catalog rejects steps that have become stale.
     pub basis: Epoch,
-    /// To be done in this order; each is one command.
+    /// The steps in execution order. Each is one command.
     pub steps: Vec<Step>,
 }
 
 /// One idempotent step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Create data groups, all by one command.
+    /// Creates data groups with a single command.
     CreateGroups(Vec<PlannedGroup>),
 }
 
-/// A group to create and how much of the ring it gets.
+/// A group to create, and its share of the ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlannedGroup {
-    /// The group as the catalog is to have it.
+    /// The group's catalog record.
     pub record: GroupRecord,
-    /// The lengths of its arcs together, of the 2^64 positions of the circle.
+    /// The group's total arc length, out of 2^64 positions.
     pub arc: u128,
 }
 
 /// The cost of a plan or a step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cost {
-    /// Replicas to build.
+    /// The number of replicas to build.
     pub replicas: u64,
-    /// Bytes to copy between nodes.
+    /// The number of bytes to copy between nodes.
     pub bytes: u64,
-    /// Length of the arcs that change their owner, of the 2^64 positions.
+    /// The total length of the arcs that change owner, out of 2^64 positions.
     pub arc: u128,
-    /// Leaders that have to move.
+    /// The number of leadership transfers.
     pub leader_moves: u64,
 }
 
 impl Plan {
-    /// Whether there is nothing to do.
+    /// Whether the plan has no steps.
     pub fn is_empty(&self) -> bool {
         self.steps.is_empty()
     }
 
-    /// The cost of all steps together.
+    /// Returns the total cost of all steps.
     pub fn cost(&self) -> Cost {
         self.steps
             .iter()
@@ -61,7 +60,7 @@ impl Plan {
 }
 
 impl Step {
-    /// Its cost.
+    /// Returns the cost of the step.
     pub fn cost(&self) -> Cost {
         match self {
             // New groups are empty, and their arcs had no owner: nothing is copied.
@@ -78,7 +77,7 @@ impl Step {
         }
     }
 
-    /// The command that tells the catalog.
+    /// Returns the catalog command for the step.
     pub fn command(&self) -> Command {
         match self {
             Step::CreateGroups(groups) => {
@@ -89,7 +88,7 @@ impl Step {
 }
 
 impl Cost {
-    /// Both together.
+    /// Returns the sum of both costs.
     #[must_use]
     pub fn plus(self, other: Cost) -> Cost {
         Cost {
@@ -152,12 +151,12 @@ impl fmt::Display for Cost {
     }
 }
 
-/// A length of arc in per cent, to two digits.
+/// Formats an arc length as a percentage with two decimals.
 struct Share(u128);
 
 impl fmt::Display for Share {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Whole numbers, so that it prints alike everywhere; rounded to nearest.
+        // Integer arithmetic, rounded to nearest, gives the same output on all platforms.
         let hundredths = (self.0.saturating_mul(10_000).saturating_add(1 << 63)) >> 64;
         write!(f, "{}.{:02} %", hundredths / 100, hundredths % 100)
     }

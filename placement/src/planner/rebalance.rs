@@ -1,5 +1,4 @@
-//! Vnodes that have to go to another group, so that each group has its share of the work; and those of a group that is to have
-//! none.
+//! Plans vnode moves that balance load across groups and empty the groups that are being removed.
 
 use std::collections::BTreeMap;
 
@@ -8,31 +7,31 @@ use caucus_ring::{FormatLevel, GroupId, GroupState, PlannedMove, Vnode, VnodeSet
 use super::{Limits, Weights};
 use crate::catalog::{Catalog, Command, Plan};
 
-/// Groups whose shares differ from the mean by no more than this part of it are even.
+/// Groups are balanced when each is within `1 / EVEN` of the mean.
 const EVEN: u64 = 20;
-/// It takes so much to begin by itself.
+/// Automatic rebalancing starts when a group deviates from the mean by more than `1 / UNEVEN`.
 const UNEVEN: u64 = 10;
 
-/// The work of one group when all is there that is on its way.
+/// The load of one group once the moves in progress have completed.
 #[derive(Default)]
 struct Share {
     sum: u64,
-    /// The vnodes that can move, the heaviest first.
+    /// The movable vnodes, heaviest first.
     vnodes: Vec<(u64, Vnode)>,
 }
 
-/// The work as groups have it.
+/// The load distribution over groups.
 struct Shares {
-    /// Groups that are to have some.
+    /// The groups that keep vnodes.
     stay: BTreeMap<GroupId, Share>,
-    /// Groups that are to have none.
+    /// The groups that are being emptied.
     leave: BTreeMap<GroupId, Share>,
-    /// The work that each of the first should have.
+    /// The target load of each group in `stay`.
     mean: u64,
 }
 
 impl Shares {
-    /// `None`: there is nothing to share.
+    /// Computes the distribution, or returns `None` if no group can take vnodes.
     fn of(catalog: &Catalog, weights: &Weights) -> Option<Shares> {
         let under_way = catalog.under_way();
         let active = catalog.groups();
@@ -61,14 +60,14 @@ impl Shares {
         Some(Shares { stay, leave, mean })
     }
 
-    /// Whether a group that stays is off the mean by more than such a part of it.
+    /// Whether a remaining group deviates from the mean by more than `1 / part`.
     fn is_off(&self, part: u64) -> bool {
         let mut shares = self.stay.values();
         shares.any(|share| share.sum.abs_diff(self.mean) * part > self.mean)
     }
 
-    /// Takes the next vnode from a group that has too much to the one that has the least, if any has to go: the heaviest that the
-    /// one has too many and the other too few, or else the lightest, if it brings them nearer to each other.
+    /// Moves one vnode from an overloaded group to the least loaded one, if needed. Picks the heaviest vnode that fits
+    /// both the surplus and the deficit, or else the lightest one if that narrows the gap.
     fn even_out(&mut self) -> Option<(GroupId, GroupId, Vnode)> {
         if !self.is_off(EVEN) {
             return None;
@@ -107,7 +106,8 @@ impl Shares {
     }
 }
 
-/// Moves after which each group has its share, within a twentieth; as few as that takes, and no vnode twice. None: they have.
+/// Returns the moves that bring each group within 5% of the mean. The moves are as few as needed, and no vnode moves
+/// twice. The result is empty if the groups are balanced.
 pub fn balance(catalog: &Catalog, weights: &Weights) -> Vec<PlannedMove> {
     let mut moves = BTreeMap::<(GroupId, GroupId), VnodeSet>::new();
     let mut shares = Shares::of(catalog, weights);
@@ -120,13 +120,13 @@ pub fn balance(catalog: &Catalog, weights: &Weights) -> Vec<PlannedMove> {
         .collect()
 }
 
-/// Whether a group has so much more or less than its share that this should change if it lasts.
+/// Whether a group deviates enough from its share to need rebalancing if that persists.
 pub fn is_uneven(catalog: &Catalog, weights: &Weights) -> bool {
     Shares::of(catalog, weights).is_some_and(|shares| shares.is_off(UNEVEN))
 }
 
-/// The next step of vnodes, if there is one: a move of what is planned or of a group that is to have none; or a plan, if one is
-/// due, or a group has nothing yet.
+/// Returns the next rebalancing command, if any: a planned move, a move out of a group that is being emptied, or a new
+/// plan when one is due or a group has no vnodes yet.
 pub fn rebalance(
     catalog: &Catalog,
     limits: Limits,
@@ -134,14 +134,14 @@ pub fn rebalance(
     is_due: bool,
 ) -> Option<Command> {
     let under_way = catalog.under_way();
-    // While routing rules change, no vnode begins to move.
+    // No vnode move starts during a routing rule change.
     if !under_way.supports(FormatLevel::Moves)
         || !under_way.replicas.is_empty()
         || under_way.rules.change.is_some()
     {
         return None;
     }
-    // What an operator has asked for goes on.
+    // Operator requests proceed even without automatic rebalancing.
     let is_auto = limits.is_auto && !under_way.is_paused;
     let comes = |group: GroupId| {
         let mut moves = under_way.moves.values();
@@ -151,7 +151,7 @@ pub fn rebalance(
     let is_new = |group: &GroupId| !catalog.owners().contains(group) && !comes(*group);
     let mut groups = catalog.groups().map(|group| group.id);
     if is_auto && groups.any(|group| is_new(&group)) {
-        // In the place of a plan that didn't know them: no vnode goes to a group that it leaves again.
+        // Replace any plan that predates the new groups, so that no vnode moves twice.
         let moves = balance(catalog, weights);
         if moves.iter().any(|planned| is_new(&planned.to)) {
             let epoch = catalog.epoch();
@@ -172,7 +172,7 @@ pub fn rebalance(
     (!moves.is_empty()).then_some(Command::Plan(Plan { epoch, moves }))
 }
 
-/// The next move that can begin.
+/// Returns the next move that can start.
 fn next(catalog: &Catalog, weights: &Weights) -> Option<PlannedMove> {
     let under_way = catalog.under_way();
     let is_idle = |group: &GroupId| under_way.move_of(*group).is_none();
@@ -202,7 +202,7 @@ fn next(catalog: &Catalog, weights: &Weights) -> Option<PlannedMove> {
     })
 }
 
-/// The heaviest vnodes that fit into `room`; the lightest one, if none does.
+/// Returns the heaviest vnodes that fit into `room`, or the lightest vnode if none fits.
 fn some(vnodes: &[(u64, Vnode)], mut room: u64, weights: &Weights) -> VnodeSet {
     let fit = vnodes.iter().filter(|(weight, _)| {
         let fits = *weight <= room;

@@ -1,4 +1,4 @@
-//! Replicas that have to go elsewhere, off nodes that are drained or dead; and those that a group lacks.
+//! Plans the replacement of replicas on draining or dead nodes, and new replicas for under-replicated groups.
 
 use std::collections::BTreeSet;
 
@@ -10,17 +10,19 @@ use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command};
 /// A group that needs another replica.
 struct Lacking<'c> {
     group: &'c Group,
-    /// Its replicas on nodes that are up.
+    /// The number of replicas on live nodes.
     live: usize,
-    /// The node whose replica goes; `None`: it has too few.
+    /// The node whose replica is replaced. `None` if the group is under-replicated.
     from: Option<NodeId>,
-    /// Nothing can be written without the placement group: it moves last, unless it has lost somebody.
+    /// Whether the group moves last. Every write depends on the placement group, so it moves last unless it has lost a
+    /// member.
     waits: bool,
 }
 
-/// The next change of replicas, if one is needed and possible; groups with the fewest live replicas come first.
+/// Returns the next membership change, if one is needed and possible. Groups with the fewest live replicas have
+/// priority.
 ///
-/// `usable`: nodes that are up; `dead`: nodes that have been silent for too long.
+/// `usable` holds the live nodes, and `dead` the nodes that have exceeded the dead timeout.
 pub fn repair(
     catalog: &Catalog,
     usable: &BTreeSet<NodeId>,
@@ -56,11 +58,11 @@ pub fn repair(
         let live = nodes().filter(|node| usable.contains(node)).count();
         let is_settled =
             group.state == GroupState::Active && !under_way.replicas.contains_key(&group.id);
-        // Without a majority a group can change nothing.
+        // A membership change needs a quorum.
         if !is_settled || 2 * live <= group.replicas.len() {
             return None;
         }
-        // The dead one of two is the more urgent.
+        // Replacing a dead replica is more urgent than draining a live one.
         let from = nodes().filter(goes).max_by_key(|node| dead.contains(node));
         let has_few = group.replicas.len() < catalog.replicas_wanted(group.id);
         let has_lost = from.is_none_or(|from| dead.contains(&from));
@@ -85,8 +87,8 @@ pub fn repair(
     })
 }
 
-/// The best node for another replica of `group`, which leaves `from`: the one that is to take that one's place; or in a zone
-/// of its own if there is one, then the one with the fewest replicas.
+/// Returns the best node for a new replica of `group` that replaces the one on `from`. The order of preference is the
+/// designated replacement of `from`, a node in an unused zone, and the node with the fewest replicas.
 fn place(
     catalog: &Catalog,
     group: &Group,

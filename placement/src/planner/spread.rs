@@ -1,10 +1,8 @@
-//! Sharing weights among bins.
+//! Distributes weights among bins.
 
-/// Gives each weight a bin (its number, below `bins`) so that the sums of the bins
-/// come out as even as can be: heaviest first, always into the lightest bin. The
-/// greatest sum exceeds the mean by less than one weight, and by very little when
-/// there are many weights for each bin. Ties go to the lower number. Nothing for no
-/// bins.
+/// Assigns each weight a bin index below `bins`, balancing the sums greedily: heaviest weight first, always into the
+/// lightest bin. The largest sum exceeds the mean by less than one weight, and by very little when there are many
+/// weights per bin. Ties go to the lower index. The result is empty if there are no bins.
 pub fn by_weight(weights: &[u64], bins: usize) -> Vec<usize> {
     if bins == 0 {
         return Vec::new();
@@ -27,7 +25,7 @@ mod tests {
 
     use super::*;
 
-    /// The greatest sum over the mean, in parts of a thousand.
+    /// Returns the excess of the largest sum over the mean, in thousandths.
     fn over_mean(weights: &[u64], bins: usize) -> u128 {
         let mut sums = vec![0_u128; bins];
         for (at, bin) in by_weight(weights, bins).into_iter().enumerate() {

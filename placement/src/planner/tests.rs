@@ -1,4 +1,4 @@
-//! The first plan, from catalog to catalog.
+//! Tests the planner against a real catalog.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,7 +59,7 @@ const ROUTER: Roles = Roles {
 };
 
 #[test]
-fn the_catalog_takes_the_plan_and_arcs_are_even() {
+fn catalog_accepts_the_initial_plan_and_arcs_are_balanced() {
     for (nodes, groups) in [(1, 1), (2, 3), (3, 6), (5, 10), (32, 64)] {
         let mut catalog = catalog(4096, groups, &vec![(Roles::ALL, ""); nodes]);
         let plan = initial(&catalog, &all(&catalog)).unwrap();
@@ -100,7 +100,7 @@ fn only_usable_shards_get_replicas() {
     let Some(Step::CreateGroups(groups)) = plan.steps.first() else {
         panic!("{plan}");
     };
-    // Two groups for each usable shard.
+    // Two groups per usable shard node.
     assert_eq!(groups.len(), 4);
     for group in groups {
         let mut nodes: Vec<u32> = group.record.replicas.iter().map(|r| r.node.0).collect();
@@ -122,7 +122,7 @@ fn only_usable_shards_get_replicas() {
 }
 
 #[test]
-fn ids_go_on_after_those_of_the_placement_group() {
+fn replica_ids_continue_after_the_placement_group() {
     let catalog = catalog(
         64,
         2,
@@ -142,7 +142,7 @@ fn ids_go_on_after_those_of_the_placement_group() {
 }
 
 #[test]
-fn a_plan_can_be_read() {
+fn plan_display_format() {
     let catalog = catalog(64, 2, &[(Roles::ALL, ""); 3]);
     let plan = initial(&catalog, &all(&catalog)).unwrap();
     assert_eq!(
@@ -155,12 +155,12 @@ fn a_plan_can_be_read() {
     );
 }
 
-/// Nobody asks for anything.
+/// Returns weights without any load, based on arc length alone.
 fn arcs_alone() -> Weights {
     Weights::new(&Ring::new(4096).unwrap(), &BTreeMap::new(), 1)
 }
 
-/// All steps that the planner wants, one after the other: each vnode that moved, as often as it did.
+/// Executes the planner's steps until there are none. Returns the moved vnodes, once per move.
 fn settle(catalog: &mut Catalog, weights: &Weights) -> Vec<caucus_ring::Vnode> {
     let mut moved = Vec::new();
     while let Some(command) = rebalance(catalog, Limits::default(), weights, true) {
@@ -184,12 +184,12 @@ fn settle(catalog: &mut Catalog, weights: &Weights) -> Vec<caucus_ring::Vnode> {
                     .is_ok()
             );
         }
-        assert!(moved.len() <= 3 * 4096, "it doesn't come to rest");
+        assert!(moved.len() <= 3 * 4096, "rebalancing does not converge");
     }
     moved
 }
 
-/// The ring's length as groups have it.
+/// Returns the total arc length of each group.
 fn arcs(catalog: &Catalog, ring: &Ring) -> Vec<u128> {
     let groups = catalog.groups().map(|group| {
         let owners = catalog.owners().iter().zip(ring.arcs());
@@ -204,7 +204,7 @@ fn length(ring: &Ring, vnode: caucus_ring::Vnode) -> u128 {
 }
 
 #[test]
-fn groups_that_come_get_their_share_and_no_vnode_moves_twice() {
+fn new_groups_get_their_share_and_no_vnode_moves_twice() {
     let mut catalog = catalog(4096, 3, &[(Roles::ALL, ""); 3]);
     let ring = Ring::new(4096).unwrap();
     let first = initial(&catalog, &all(&catalog)).unwrap().steps[0].command();
@@ -220,7 +220,7 @@ fn groups_that_come_get_their_share_and_no_vnode_moves_twice() {
     assert_eq!(
         rebalance(&catalog, Limits::default(), &arcs_alone(), true),
         None,
-        "they are even"
+        "the groups are balanced"
     );
     for count in [1, 8] {
         let others = arcs(&catalog, &ring).len() as u128;
@@ -232,10 +232,13 @@ fn groups_that_come_get_their_share_and_no_vnode_moves_twice() {
         let planned: u128 = planned.map(|vnode| length(&ring, vnode)).sum();
         let mut moved = settle(&mut catalog, &arcs_alone());
         let arc: u128 = moved.iter().map(|vnode| length(&ring, *vnode)).sum();
-        assert!(planned.abs_diff(arc) * 10 <= arc, "{planned} for {arc}");
+        assert!(
+            planned.abs_diff(arc) * 10 <= arc,
+            "forecast {planned}, moved {arc}"
+        );
         let count = count as u128;
         let least = (1_u128 << 64) * count / (others + count);
-        assert!(arc * 10 <= least * 11, "{arc} of {least}");
+        assert!(arc * 10 <= least * 11, "moved {arc}, minimum {least}");
         let all = moved.len();
         moved.sort_unstable();
         moved.dedup();
@@ -256,7 +259,7 @@ fn groups_that_come_get_their_share_and_no_vnode_moves_twice() {
     only_by_itself(&mut catalog);
 }
 
-/// What a pause and limits hold up, with twelve groups that have their share.
+/// Checks what a pause and the limits block, starting from twelve balanced groups.
 fn only_by_itself(catalog: &mut Catalog) {
     let more = more_groups(catalog, &all(catalog), 1).unwrap();
     for command in [
@@ -270,7 +273,7 @@ fn only_by_itself(catalog: &mut Catalog) {
     assert_eq!(
         rebalance(catalog, Limits::default(), &weights, true),
         None,
-        "only by itself"
+        "a pause stops automatic moves"
     );
     let waits_for = forecast(catalog, &all(catalog), &weights, Limits::default())
         .waits_for
@@ -290,7 +293,7 @@ fn only_by_itself(catalog: &mut Catalog) {
     assert_eq!(rebalance(catalog, none, &weights, true), None);
 }
 
-/// Three groups with their share of the ring, which may use everything.
+/// Returns a catalog at level 2 with three active, balanced groups.
 fn even_groups() -> Catalog {
     let mut catalog = catalog(4096, 3, &[(Roles::ALL, ""); 3]);
     let first = initial(&catalog, &all(&catalog)).unwrap().steps[0].command();
@@ -305,7 +308,7 @@ fn even_groups() -> Catalog {
 }
 
 #[test]
-fn busy_vnodes_count_more_and_one_that_is_too_much_stays() {
+fn busy_vnodes_weigh_more_and_an_oversized_vnode_stays() {
     let mut catalog = even_groups();
     let ring = Ring::new(4096).unwrap();
     let load = |writes| VnodeLoad {
@@ -318,14 +321,14 @@ fn busy_vnodes_count_more_and_one_that_is_too_much_stays() {
     let of_first: Vec<caucus_ring::Vnode> = of_first.take(40).collect();
     let idle = of_first.iter().map(|vnode| (*vnode, load(1.0))).collect();
     let weights = Weights::new(&ring, &idle, 3);
-    assert_eq!(weights, arcs_alone(), "so few requests are worth no copy");
+    assert_eq!(weights, arcs_alone(), "a low request rate is ignored");
     let busy = of_first.iter().map(|vnode| (*vnode, load(100.0))).collect();
     let weights = Weights::new(&ring, &busy, 3);
     assert!(is_uneven(&catalog, &weights));
     assert_eq!(
         rebalance(&catalog, Limits::default(), &weights, false),
         None,
-        "not yet"
+        "rebalancing is not due yet"
     );
     settle(&mut catalog, &weights);
     assert!(!is_uneven(&catalog, &weights));
@@ -334,7 +337,7 @@ fn busy_vnodes_count_more_and_one_that_is_too_much_stays() {
         .filter(|vnode| catalog.owners()[usize::from(vnode.0)] == GroupId(1));
     assert!(
         (8..=20).contains(&stayed.count()),
-        "the others have their part of it"
+        "the busy vnodes are spread over all groups"
     );
 
     let hot = of_first[0];
@@ -345,11 +348,14 @@ fn busy_vnodes_count_more_and_one_that_is_too_much_stays() {
     let moved = settle(&mut catalog, &weights);
     assert!(!moved.contains(&hot) && !moved.is_empty());
     let left = catalog.owners().iter().filter(|group| **group == owner);
-    assert!(left.count() < 600, "its group has less of all else");
+    assert!(
+        left.count() < 600,
+        "the hot vnode's group keeps fewer other vnodes"
+    );
 }
 
 #[test]
-fn a_node_that_comes_back_leads_again() {
+fn restarted_node_regains_leadership() {
     let catalog = even_groups();
     let weights = arcs_alone();
     let leads = |nodes: [u32; 3]| (1..).map(GroupId).zip(nodes.map(NodeId)).collect();
@@ -362,7 +368,7 @@ fn a_node_that_comes_back_leads_again() {
 }
 
 #[test]
-fn replicas_go_to_nodes_that_come_and_zones_stay_apart() {
+fn replicas_move_to_new_nodes_and_keep_zone_diversity() {
     let zones = ["a", "b", "c", "a", "b", "c"].map(|zone| (Roles::ALL, zone));
     let mut catalog = catalog(64, 6, &zones[..3]);
     let first = initial(&catalog, &all(&catalog)).unwrap().steps[0].command();
@@ -396,7 +402,7 @@ fn replicas_go_to_nodes_that_come_and_zones_stay_apart() {
         });
         assert!(catalog.apply(end).answer.is_ok());
         moved += 1;
-        assert!(moved <= 18, "it doesn't come to rest");
+        assert!(moved <= 18, "replica balancing does not converge");
     }
     assert_eq!(moved, planned);
     for group in catalog.groups() {
@@ -419,7 +425,7 @@ fn replicas_go_to_nodes_that_come_and_zones_stay_apart() {
 }
 
 #[test]
-fn what_stands_still_has_a_reason_and_a_remedy() {
+fn blocked_changes_have_a_reason_and_a_remedy() {
     let mut catalog = catalog(64, 2, &[(Roles::ALL, ""); 3]);
     let first = initial(&catalog, &all(&catalog)).unwrap().steps[0].command();
     let drain = Command::ChangeNode(NodeId(3), crate::catalog::NodeChange::Drain);
@@ -443,7 +449,7 @@ fn what_stands_still_has_a_reason_and_a_remedy() {
     let nodes = BTreeSet::from([1, 2, 3].map(NodeId));
     let held = explain(&catalog, &nodes, &Weights::default());
     let about = |what: &str| held.iter().find(|held| held.what.contains(what));
-    assert!(about("by itself").is_some_and(|held| held.remedy.contains("resume")));
+    assert!(about("automatic rebalancing").is_some_and(|held| held.remedy.contains("resume")));
     assert!(about("node 4").is_some_and(|held| held.why.contains("silent")));
     let stuck = about("the replicas of group 1").unwrap();
     assert!(stuck.why.contains("no node that is up"), "{stuck:?}");

@@ -1,52 +1,53 @@
-//! The work that each vnode is: a third each for its arc, its bytes and its requests.
+//! The weight of each vnode: one third each for its arc length, its bytes and its requests.
 
 use std::collections::BTreeMap;
 
 use caucus_ring::{Ring, Vnode, VnodeSet};
 
-/// The weight of all vnodes together, about.
+/// The approximate total weight of all vnodes.
 const WHOLE: u128 = 1 << 40;
-/// A write takes so much more than a read: it goes through the log of each replica.
+/// The cost of a write relative to a read. A write goes through the log of every replica.
 const WRITE_COST: f64 = 4.0;
-/// Where groups have fewer bytes than this on average, they are not worth a copy.
+/// Below this average size per group, bytes are ignored because they do not justify a move.
 const GROUP_BYTES_MIN: u128 = 64 << 20;
-/// The same of the cost of requests a second, as thousandths of a read.
+/// Below this average request cost per group, in thousandths of a read per second, requests are ignored.
 const GROUP_COST_MIN: u128 = 1_000_000;
 
-/// Vnodes of one move: they stand still together...
+/// The maximum number of vnodes per move, because they are frozen together.
 const MOVE_VNODES_MAX: usize = 128;
-/// ... and it begins anew if it is interrupted.
+/// The maximum number of bytes per move, because an interrupted move starts over.
 const MOVE_BYTES_MAX: u64 = 64 << 20;
 
-/// A vnode as the leader of its group sees it.
+/// A vnode's load, as measured by the leader of its group.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct VnodeLoad {
-    /// Its values and their past on disk, about.
+    /// The approximate size on disk, including history.
     pub bytes: u64,
-    /// Reads a second.
+    /// Reads per second.
     pub reads: f64,
-    /// Writes a second.
+    /// Writes per second.
     pub writes: f64,
 }
 
 impl VnodeLoad {
-    /// What its requests cost a second, in thousandths of a read.
+    /// Returns the request cost per second, in thousandths of a read.
     fn cost(&self) -> u64 {
         (1000.0 * (self.reads + WRITE_COST * self.writes)) as u64
     }
 }
 
-/// See the module.
+/// The weights of all vnodes of a ring.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Weights {
-    /// By vnode.
+    /// The weights, indexed by vnode.
     vnodes: Vec<u64>,
-    /// The same: what has to be copied.
+    /// The bytes that a move must copy, indexed by vnode.
     bytes: Vec<u64>,
 }
 
 impl Weights {
-    /// Of the vnodes of a ring that so many groups share. Bytes and requests count when there are enough of them to matter.
+    /// Computes the weights for a ring shared by `groups` groups. Bytes and requests count only above their minimum
+    /// thresholds.
     pub fn new(ring: &Ring, loads: &BTreeMap<Vnode, VnodeLoad>, groups: usize) -> Weights {
         let of = |what: fn(&VnodeLoad) -> u64| {
             let vnodes = ring.iter();
@@ -72,13 +73,13 @@ impl Weights {
         Weights { vnodes, bytes }
     }
 
-    /// Of one vnode.
+    /// Returns the weight of a vnode.
     pub fn of(&self, vnode: Vnode) -> u64 {
         let weight = self.vnodes.get(usize::from(vnode.0));
         weight.copied().unwrap_or(0)
     }
 
-    /// The first of some vnodes: as many as one move may take.
+    /// Returns as many of the leading vnodes as fit into one move.
     pub(super) fn first(&self, vnodes: impl Iterator<Item = Vnode>) -> VnodeSet {
         let mut room = MOVE_BYTES_MAX;
         let vnodes = vnodes.take(MOVE_VNODES_MAX).enumerate();

@@ -1,4 +1,4 @@
-//! The placement group's state machine: any bytes, and any way of applying them.
+//! Tests the placement state machine with arbitrary bytes and arbitrary batching.
 
 use std::sync::Arc;
 
@@ -17,10 +17,10 @@ use crate::catalog::{
 use crate::machine::{ApplyResult, Machine, machine};
 
 const STORAGE: keys::StorageId = 1;
-/// `record` of [`keys::meta`]: the applied index, as the Raft adapter keeps it beside the state.
+/// The [`keys::meta`] record of the applied index, which the Raft adapter stores with the state.
 const META_APPLIED: u8 = 1;
 
-/// A replica's machine on an engine, driven without a log.
+/// A replica's state machine on an engine, driven without a log.
 struct Rig {
     engine: MemoryEngine,
     machine: Machine,
@@ -41,7 +41,8 @@ impl Rig {
         }
     }
 
-    /// The answer to each command; `None`: it can't be read, and the replica stops.
+    /// Applies a batch and returns each command's result. `None` means that the command failed to decode and the
+    /// replica stops.
     fn round(&mut self, commands: &[Vec<u8>]) -> Vec<Option<ApplyResult>> {
         let shared: Arc<dyn Engine> = Arc::new(self.engine.clone());
         let mut txn = Txn::new(StateView::new(shared, STORAGE));
@@ -72,7 +73,7 @@ impl Rig {
         answers
     }
 
-    /// All that is stored, but how far it is.
+    /// Returns all stored records except the applied index.
     fn dump(&self) -> Vec<(Bytes, Bytes)> {
         let range = keys::prefix_range(STORAGE);
         let scan = self
@@ -108,7 +109,7 @@ fn node(id: u32) -> Command {
     })
 }
 
-/// From nothing to a cluster with two groups.
+/// Returns the encoded commands that create a cluster with two groups.
 fn commands() -> Vec<Vec<u8>> {
     let group = |id: u32, first: u64, owns: std::ops::Range<u16>| GroupRecord {
         id: GroupId(id),
@@ -145,7 +146,8 @@ fn commands() -> Vec<Vec<u8>> {
 
 type Damage = (prop::sample::Index, u8, prop::sample::Index, u8);
 
-/// Flips, cuts, puts in, doubles, and puts the largest number there is.
+/// Corrupts commands by flipping bits, truncating, inserting a byte, duplicating a suffix or inserting the largest
+/// varint.
 fn damaged(mut commands: Vec<Vec<u8>>, damage: &[Damage]) -> Vec<Vec<u8>> {
     for (command, kind, at, value) in damage {
         let bytes = command.get(&commands).clone();
@@ -180,10 +182,10 @@ fn damage() -> impl Strategy<Value = Vec<Damage>> {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(500) })]
 
-    /// One by one, in one round, and with a restart after each: never a panic, the same answers and bytes;
-    /// and what is refused leaves no trace.
+    /// Applying commands one by one, in one batch, or with restarts never panics and yields the same results and stored
+    /// bytes. A rejected command changes nothing.
     #[test]
-    fn any_bytes_are_the_same_for_all_replicas(damage in damage(), more in prop::collection::vec(any::<u8>(), 0..40)) {
+    fn arbitrary_bytes_apply_identically_on_all_replicas(damage in damage(), more in prop::collection::vec(any::<u8>(), 0..40)) {
         let mut commands = damaged(commands(), &damage);
         commands.push(more);
         let mut singly = Rig::open(MemoryEngine::new());
@@ -203,7 +205,7 @@ proptest! {
         let mut gathered = Rig::open(MemoryEngine::new());
         prop_assert_eq!(&gathered.round(&commands), &answers);
         prop_assert_eq!(gathered.dump(), singly.dump());
-        // Power is lost somewhere: what the device had not kept is applied again.
+        // Simulate a power loss at each point, and reapply the commands that were not persisted.
         for kept in 0..answers.len() {
             let mut rig = Rig::open(MemoryEngine::new());
             for command in &commands[..answers.len()] {
@@ -219,16 +221,16 @@ proptest! {
     }
 }
 
-/// The bytes above are worth nothing if none of them is read.
+/// The test above is meaningful only if the uncorrupted commands decode and apply.
 #[test]
-fn undamaged_they_make_a_cluster() {
+fn uncorrupted_commands_create_a_cluster() {
     let mut rig = Rig::open(MemoryEngine::new());
     let answers = rig.round(&commands());
     assert!(
         answers.iter().all(|answer| matches!(answer, Some(Ok(_)))),
         "{answers:?}"
     );
-    // A replica that missed one of them is another.
+    // A replica that missed a command has a different state.
     let mut lacking = Rig::open(MemoryEngine::new());
     lacking.round(&commands()[..8]);
     assert_ne!(lacking.dump(), rig.dump());

@@ -1,4 +1,4 @@
-//! Placement groups in this process: memory engines, real sockets on loopback.
+//! In-process placement groups, with memory engines and real loopback sockets.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -22,7 +22,7 @@ use crate::planner::Limits;
 use crate::{Bootstrap, Placement, PlacementParts, Voter, liveness, machine};
 
 const CLUSTER: &str = "test";
-/// Nothing here takes so long.
+/// A timeout that no passing test reaches.
 pub(super) const LIMIT: Duration = Duration::from_secs(30);
 
 /// A node with a replica of the placement group.
@@ -36,7 +36,7 @@ pub(super) struct Member {
     serving: JoinHandle<()>,
 }
 
-/// Frames by service, as a node hands them on.
+/// Dispatches frames by service, as a node does.
 struct Desk {
     inbox: Arc<Inbox>,
     placement: OnceLock<Arc<Placement>>,
@@ -60,7 +60,7 @@ impl Directory for Addresses {
     }
 }
 
-/// Not the node's id, so that nobody can take one for the other.
+/// Returns a node's replica id. It differs from the node id, so that tests catch code that confuses the two.
 pub(super) fn replica(node: u32) -> u64 {
     u64::from(node) + 10
 }
@@ -70,7 +70,7 @@ pub(super) fn peers(node: u32) -> Arc<Peers> {
     Peers::new(Arc::new(TcpNet::default()), hello, PeersOptions::default())
 }
 
-/// Starts a placement group on these engines, one a node from 1 on.
+/// Starts a placement group with one node per engine. Node ids start at 1.
 pub(super) async fn start(engines: &[MemoryEngine], initial_nodes: u32) -> BTreeMap<u32, Member> {
     let mut listeners = BTreeMap::new();
     for node in (1..).take(engines.len()) {
@@ -152,7 +152,7 @@ impl Member {
         }
     }
 
-    /// Ends all of the node but its engine.
+    /// Stops the node, but keeps its engine.
     pub(super) async fn stop(self) {
         self.stop.cancel();
         self.placement.stopped().await;
@@ -162,7 +162,7 @@ impl Member {
     }
 }
 
-/// The member that leads, once one does.
+/// Waits for a leader and returns its node id.
 pub(super) async fn leader(members: &BTreeMap<u32, Member>) -> u32 {
     let waiting = members.iter().map(|(node, member)| {
         let (node, mut leadership) = (*node, member.group.watch_leadership());
@@ -180,7 +180,7 @@ pub(super) async fn leader(members: &BTreeMap<u32, Member>) -> u32 {
     });
     let first = tokio::time::timeout(LIMIT, waiting.join_next()).await;
     first
-        .expect("a leader in time")
+        .expect("timed out waiting for a leader")
         .unwrap()
         .unwrap()
         .unwrap()
@@ -192,7 +192,7 @@ pub(super) fn client(members: &BTreeMap<u32, Member>) -> PlacementClient {
     PlacementClient::new(peers(0), PlacementOptions::default(), seeds.collect())
 }
 
-/// Asks whoever leads.
+/// Sends a request to the leader.
 pub(super) async fn ask(
     client: &PlacementClient,
     body: PlacementRequestBody,
@@ -200,7 +200,7 @@ pub(super) async fn ask(
     client.ask(body, Instant::now() + LIMIT).await.unwrap()
 }
 
-/// Registers a shard node; one that is no member has an address where nobody is.
+/// Registers a shard node. A node that is not a member gets an address where nothing listens.
 pub(super) async fn register(
     client: &PlacementClient,
     members: &BTreeMap<u32, Member>,
@@ -226,7 +226,7 @@ pub(super) async fn register(
     }
 }
 
-/// Follows the map of one replica until it fits.
+/// Follows one replica's map until it satisfies `fits`.
 pub(super) async fn map_at(
     client: &PlacementClient,
     addr: &str,
@@ -245,7 +245,7 @@ pub(super) async fn map_at(
         };
         assert!(
             map.epoch > known_epoch,
-            "no news in time after {known_epoch}"
+            "timed out waiting for a map after epoch {known_epoch}"
         );
         known_epoch = map.epoch;
         let map = ClusterMap::decode(&map.map).unwrap();

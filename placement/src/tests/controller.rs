@@ -1,4 +1,4 @@
-//! Decisions of the controller.
+//! Tests the controller's decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,7 +50,7 @@ fn node(id: u32, shard: bool) -> Command {
 }
 
 #[test]
-fn the_controller_creates_the_cluster_then_the_groups_then_rests() {
+fn controller_creates_the_cluster_then_the_groups_then_idles() {
     let (beginning, mut catalog) = (beginning(), Catalog::new());
     let health = |usable: BTreeSet<NodeId>| Health {
         levels: usable.iter().map(|node| (*node, 1)).collect(),
@@ -61,9 +61,13 @@ fn the_controller_creates_the_cluster_then_the_groups_then_rests() {
     let init = decide(&catalog, &all, &beginning).unwrap();
     assert!(matches!(init, Command::InitCluster(_)));
     catalog.apply(init).answer.unwrap();
-    assert_eq!(decide(&catalog, &all, &beginning), None, "no node is there");
+    assert_eq!(
+        decide(&catalog, &all, &beginning),
+        None,
+        "no node is registered"
+    );
 
-    // A router is no shard.
+    // A router-only node does not count as a shard node.
     for (id, shard) in [(1, true), (2, false)] {
         catalog.apply(node(id, shard)).answer.unwrap();
         assert_eq!(decide(&catalog, &all, &beginning), None);
@@ -76,7 +80,10 @@ fn the_controller_creates_the_cluster_then_the_groups_then_rests() {
         ..all.clone()
     };
     let early = decide(&catalog, &untold, &beginning);
-    assert_eq!(early, None, "the level can't be raised later for a day");
+    assert_eq!(
+        early, None,
+        "the controller waits for the nodes' format levels"
+    );
     let create = decide(&catalog, &all, &beginning).unwrap();
     match &create {
         Command::CreateGroups(groups) => assert_eq!(groups.len(), 4),
@@ -85,13 +92,13 @@ fn the_controller_creates_the_cluster_then_the_groups_then_rests() {
     assert_eq!(
         decide(&catalog, &all, &beginning),
         Some(create.clone()),
-        "the same again"
+        "the decision is deterministic"
     );
     catalog.apply(create).answer.unwrap();
     assert_eq!(decide(&catalog, &all, &beginning), None);
 }
 
-/// Four nodes; a group on the first three.
+/// Returns a catalog with four nodes, and groups on the first three.
 fn grown() -> Catalog {
     let mut catalog = Catalog::new();
     let nobody = Health::default();
@@ -109,7 +116,7 @@ fn grown() -> Catalog {
     assert_eq!(
         raise,
         Command::RaiseLevel(FormatLevel::LATEST.number()),
-        "a new cluster has nothing to go back to"
+        "a new cluster starts at the highest level"
     );
     catalog.apply(raise).answer.unwrap();
     let create = decide(&catalog, &three, &beginning()).unwrap();
@@ -119,7 +126,7 @@ fn grown() -> Catalog {
         catalog.apply(Command::ActivateGroup(group)).answer.unwrap();
     }
     catalog.apply(node(4, true)).answer.unwrap();
-    // Else the fourth gets replicas at once.
+    // Without the pause, the fourth node would get replicas at once.
     catalog.apply(Command::Pause(true)).answer.unwrap();
     catalog
 }
@@ -144,7 +151,7 @@ fn a_drained_node_loses_its_replicas_two_at_a_time() {
         assert_eq!(
             decide(&catalog, &health, &beginning()),
             None,
-            "4 gets one at a time"
+            "node 4 receives one replica at a time"
         );
         let number = catalog.under_way().replicas[&change.group].number;
         let end = ChangeId {
@@ -154,10 +161,7 @@ fn a_drained_node_loses_its_replicas_two_at_a_time() {
         catalog.apply(Command::EndReplicas(end)).answer.unwrap();
         (moved, last) = (moved + 1, change.group);
     }
-    assert_eq!(
-        moved, 5,
-        "as many groups as there are, and the placement group last"
-    );
+    assert_eq!(moved, 5, "every group moves, the placement group last");
     assert_eq!(last, GroupId::PLACEMENT);
     assert!(
         catalog
@@ -167,7 +171,7 @@ fn a_drained_node_loses_its_replicas_two_at_a_time() {
 }
 
 #[test]
-fn a_dead_node_is_replaced_and_a_dead_newcomer_called_back() {
+fn dead_node_is_replaced_and_dead_learner_is_rolled_back() {
     let mut catalog = grown();
     let dead = |node: u32| Health {
         usable: (1..=4).filter(|id| *id != node).map(NodeId).collect(),
@@ -190,12 +194,12 @@ fn a_dead_node_is_replaced_and_a_dead_newcomer_called_back() {
     assert_eq!(
         decide(&catalog, &only_one, &beginning()),
         None,
-        "no majority could agree"
+        "no group has a quorum"
     );
 }
 
 #[test]
-fn groups_get_the_replicas_that_they_lack_as_nodes_come() {
+fn under_replicated_groups_grow_as_nodes_join() {
     let alone = Beginning {
         voters: beginning().voters[..1].to_vec(),
         bootstrap: Bootstrap {
@@ -240,7 +244,7 @@ fn groups_get_the_replicas_that_they_lack_as_nodes_come() {
 /// Registers node `id` at the peer address of node `other`.
 fn register_at(catalog: &mut Catalog, id: u32, other: u32, roles: Roles) {
     let Command::RegisterNode(register) = node(id, true) else {
-        unreachable!("`node` makes a registration");
+        unreachable!("`node` returns a registration");
     };
     let register = Command::RegisterNode(RegisterNode {
         peer_address: format!("n{other}:1"),
@@ -250,7 +254,7 @@ fn register_at(catalog: &mut Catalog, id: u32, other: u32, roles: Roles) {
     catalog.apply(register).answer.unwrap();
 }
 
-/// All nodes are usable, and these have missed their last reports.
+/// Returns a health in which all nodes are usable and the given ones have missed their latest reports.
 fn silent(catalog: &Catalog, nodes: &[u32]) -> Health {
     Health {
         usable: catalog.nodes().map(|record| record.node.id).collect(),
@@ -294,7 +298,7 @@ fn a_member_that_moves_to_the_address_of_a_silent_node_does_not_replace_it() {
 }
 
 #[test]
-fn a_replacement_that_the_catalog_would_refuse_is_not_proposed() {
+fn replacement_that_the_catalog_would_reject_is_not_proposed() {
     let mut catalog = grown();
     let without_shard = Roles {
         shard: false,

@@ -1,4 +1,4 @@
-//! The oracle's memory: by example, and under random leader changes over a shared log.
+//! Tests the oracle's state with examples, and with random leader changes over a shared log.
 
 use caucus_raft::Position;
 use caucus_ring::Revision;
@@ -16,7 +16,7 @@ fn applied(term: u64, ceiling: u64) -> Applied {
     }
 }
 
-/// A memory of `term` that began at `ceiling` and has one step.
+/// Returns the state of `term`, started at `ceiling` and raised by one step.
 fn ready(term: u64, ceiling: u64) -> Grants {
     let mut grants = Grants::default();
     assert!(grants.confirmed(term, || applied(term, ceiling)));
@@ -43,17 +43,21 @@ fn the_first_revision_is_two() {
 fn a_new_term_grants_nothing_below_the_ceiling_it_found() {
     let mut grants = Grants::default();
     assert!(grants.confirmed(2, || applied(2, 500)));
-    assert_eq!(grants.grant(1), None, "its own raise isn't applied");
+    assert_eq!(
+        grants.grant(1),
+        None,
+        "the term's own raise is not applied yet"
+    );
     assert_eq!(grants.last_granted(), Some(500));
     let raise = grants.raise(1).unwrap();
-    assert_eq!(grants.raise(1), None, "one at a time");
+    assert_eq!(grants.raise(1), None, "only one raise is in flight");
     grants.raised(raise);
     let first = 501;
     assert_eq!(grants.grant(1), Some(Block { first, count: 1 }));
 }
 
 #[test]
-fn nothing_passes_the_queue_while_the_ceiling_needs_looking_after() {
+fn fast_path_is_closed_while_a_raise_is_needed() {
     assert!(!Grants::default().has_plenty(0));
     let mut grants = ready(1, 0);
     assert!(grants.has_plenty(1) && !grants.has_plenty(2));
@@ -61,30 +65,30 @@ fn nothing_passes_the_queue_while_the_ceiling_needs_looking_after() {
     assert!(!grants.has_plenty(1), "a raise is due");
     let raise = grants.raise(3 * STEP).unwrap();
     grants.raised(raise);
-    assert!(!grants.has_plenty(1), "who has waited comes first");
+    assert!(!grants.has_plenty(1), "waiting requests have priority");
     assert_eq!(grants.raise(0), None);
     assert!(grants.has_plenty(1));
 }
 
 #[test]
-fn re_election_keeps_nothing() {
+fn re_election_resets_the_state() {
     let mut grants = ready(1, 0);
     grants.grant(10);
-    // Deposed and elected again: another term granted under its own ceiling in between.
+    // The leader was deposed and re-elected. In between, another term granted revisions under its own ceiling.
     assert!(grants.confirmed(3, || applied(3, 900_000)));
     assert_eq!(grants.grant(1), None);
     assert_eq!(grants.last_granted(), Some(900_000));
 }
 
 #[test]
-fn the_ceiling_is_read_once_a_term() {
+fn ceiling_is_read_once_per_term() {
     let mut grants = ready(1, 0);
-    assert!(grants.confirmed(1, || panic!("read again")));
+    assert!(grants.confirmed(1, || panic!("the ceiling was read again")));
     assert!(grants.grant(1).is_some());
 }
 
 #[test]
-fn a_ceiling_of_a_later_term_makes_no_memory() {
+fn ceiling_from_a_later_term_allows_no_grants() {
     let mut grants = ready(1, 0);
     assert!(!grants.confirmed(2, || applied(3, 900_000)));
     assert_eq!(grants.last_granted(), None);
@@ -106,7 +110,7 @@ fn the_limit_rises_only_by_a_raise_of_its_own_term() {
     let raise = grants.raise(1).unwrap();
     grants.raise_failed(raise);
     assert_eq!(grants.grant(1), None);
-    assert_eq!(grants.raise(1), Some(raise), "it is tried again");
+    assert_eq!(grants.raise(1), Some(raise), "the raise is retried");
 }
 
 #[test]
@@ -114,11 +118,11 @@ fn the_ceiling_rises_before_it_is_reached() {
     let mut grants = ready(1, 0);
     assert_eq!(grants.raise(0), None);
     grants.grant(STEP as u32 / 2);
-    assert_eq!(grants.raise(0), None, "half is left");
+    assert_eq!(grants.raise(0), None, "half a step is left");
     grants.grant(1);
     let raise = grants.raise(0).unwrap();
     assert_eq!(raise.to, EMPTY + STEP / 2 + 1 + STEP);
-    // Much was used meanwhile, so the next step is larger.
+    // Many revisions are granted during the raise, so the next step is larger.
     grants.grant(40_000);
     grants.raised(raise);
     let raise = grants.raise(STEP).unwrap();
@@ -136,7 +140,7 @@ fn a_block_larger_than_a_step_is_granted_whole() {
 }
 
 #[test]
-fn the_end_of_all_numbers_is_not_passed() {
+fn revisions_do_not_overflow() {
     let mut grants = Grants::default();
     assert!(grants.confirmed(1, || applied(1, u64::MAX - 1)));
     let raise = grants.raise(2).unwrap();
@@ -152,19 +156,19 @@ const REPLICAS: usize = 3;
 
 #[derive(Debug, Clone)]
 enum Event {
-    /// The leader confirms for a question that has just arrived.
+    /// The leader confirms its leadership for a new request.
     Confirm { count: u32 },
-    /// A replica answers what it has confirmed, however long ago.
+    /// A replica serves the request that it has confirmed, after an arbitrary delay.
     Answer { replica: usize },
     /// A raise of the current term is committed.
     Commit,
-    /// A replica learns that its raise was applied, or only that nobody knows.
+    /// A replica learns that its raise was applied, or that the outcome is unknown.
     Learn { replica: usize, known: bool },
-    /// A replica applies all that is committed.
+    /// A replica applies all committed entries.
     Apply { replica: usize },
-    /// Another term; raises under way are in the new leader's log or lost.
+    /// A new term starts. In-flight raises are either in the new leader's log or lost.
     Elect { replica: usize, kept: bool },
-    /// A process begins anew.
+    /// A process restarts.
     Restart { replica: usize },
 }
 
@@ -186,12 +190,12 @@ fn event() -> impl Strategy<Value = Event> {
 struct Replica {
     grants: Grants,
     applied: Option<(u64, u64)>,
-    /// Term, time and count of the confirmation that isn't answered yet.
+    /// The term, time and count of the confirmed request that has not been served yet.
     confirmed: Option<(u64, usize, u32)>,
     raise: Option<(Raise, bool)>,
 }
 
-/// An answer: confirmed at, answered at, first and last revision.
+/// A response: the times of confirmation and response, and the first and last revision.
 #[derive(Debug, Clone, Copy)]
 struct Answered {
     confirmed: usize,
@@ -255,7 +259,7 @@ impl World {
         }
     }
 
-    /// All is applied up to an entry of the current term: its blank one at least.
+    /// Returns the committed term and ceiling. The log includes at least the current term's blank entry.
     fn committed(&self) -> (u64, u64) {
         (self.term, self.ceiling)
     }
@@ -298,7 +302,7 @@ impl World {
             }
             None => count,
         };
-        // A raise of an older term, of which nothing was heard, is given up.
+        // A new raise replaces an older term's raise whose outcome never arrived.
         if let Some(raise) = replica.grants.raise(missing.into()) {
             replica.raise = Some((raise, false));
         }
@@ -310,17 +314,26 @@ impl World {
                 let apart = one.last < other.first || other.last < one.first;
                 assert!(apart, "granted twice: {one:?} {other:?}");
                 if one.at < other.confirmed {
-                    assert!(one.last < other.first, "went back: {one:?} {other:?}");
+                    assert!(
+                        one.last < other.first,
+                        "revisions decreased: {one:?} {other:?}"
+                    );
                 }
             }
         }
         for last in &self.lasts {
             for block in &self.blocks {
                 if block.at < last.confirmed {
-                    assert!(block.last <= last.last, "missed: {block:?} {last:?}");
+                    assert!(
+                        block.last <= last.last,
+                        "the last granted revision misses an earlier grant: {block:?} {last:?}"
+                    );
                 }
                 if last.at < block.confirmed {
-                    assert!(block.first > last.last, "not the last: {block:?} {last:?}");
+                    assert!(
+                        block.first > last.last,
+                        "a later grant is not above the last granted revision: {block:?} {last:?}"
+                    );
                 }
             }
         }

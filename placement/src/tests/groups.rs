@@ -1,4 +1,4 @@
-//! From an empty log to data groups, as routers and nodes see it.
+//! Tests cluster creation, from an empty log to data groups, as routers and nodes see it.
 
 use std::collections::BTreeMap;
 
@@ -16,13 +16,13 @@ async fn one_node_becomes_a_cluster() {
     let members = start(&[MemoryEngine::new()], 1).await;
     let (client, addr) = (client(&members), members[&1].addr.clone());
     let (node, cluster_id) = register(&client, &members, 0).await;
-    // Node 1 is kept for the voter; this one is the next.
+    // Node id 1 is reserved for the voter, so this node gets the next id.
     assert_eq!((node, cluster_id), (2, vec![1; 16]));
     let map = map_at(&client, &addr, |map| map.has_owners()).await;
     assert_eq!(map.groups().len(), 2);
     assert_eq!(map.placement().replicas[0].id.0, 11);
 
-    // In the same process, without a link; nothing newer yet.
+    // An in-process request without a link. There is no newer map yet.
     let follow = PlacementRequestBody::FollowMap(FollowMap {
         known_epoch: map.epoch().0,
         wait_ms: 0,
@@ -48,19 +48,19 @@ async fn one_node_becomes_a_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn groups_are_made_when_enough_nodes_are_there() {
+async fn groups_are_created_once_enough_nodes_register() {
     let engines: Vec<MemoryEngine> = (0..3).map(|_| MemoryEngine::new()).collect();
     let members = start(&engines, 3).await;
     let client = client(&members);
     for node in 1..=2 {
         register(&client, &members, node).await;
     }
-    // Every replica shows what it has applied.
+    // Every replica serves the map that it has applied.
     for member in members.values() {
         let map = map_at(&client, &member.addr, |map| map.nodes().len() == 2).await;
         assert!(!map.has_owners());
     }
-    // Held, the controller makes no groups; but the node is registered.
+    // The paused controller creates no groups, but the node is registered.
     members
         .values()
         .for_each(|member| member.placement.pause(true));
@@ -89,7 +89,7 @@ async fn reports_reach_the_leader(members: &BTreeMap<u32, Member>, client: &Plac
         term: 7,
         replica: replica.id.0,
     };
-    // A replica of nobody: left out.
+    // An unknown replica is ignored.
     let wrong = Leads {
         group: 2,
         term: 7,
@@ -120,7 +120,7 @@ async fn reports_reach_the_leader(members: &BTreeMap<u32, Member>, client: &Plac
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn impossible_requests_are_refused() {
+async fn invalid_requests_are_rejected() {
     let members = start(&[MemoryEngine::new()], 1).await;
     leader(&members).await;
     let placement = &members[&1].placement;
@@ -142,7 +142,7 @@ async fn impossible_requests_are_refused() {
     }
     let client = client(&members);
     register_is_refused(&client, &members).await;
-    // Bytes that are no request are answered too.
+    // A request that fails to decode also gets a response.
     let peer = peers(0).peer(&members[&1].addr);
     let garbage = bytes::Bytes::from_static(&[0xff; 9]);
     let answer = peer

@@ -1,5 +1,5 @@
-//! Tests of what drives the pure parts: the oracle's memory, the controller's decisions, and whole
-//! placement groups over loopback.
+//! Tests of the code that drives the pure modules: the oracle's state, the controller's decisions, and whole placement
+//! groups over loopback.
 
 mod bytes;
 mod cluster;

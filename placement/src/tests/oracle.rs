@@ -1,4 +1,4 @@
-//! The oracle over real groups.
+//! Tests the oracle on real Raft groups.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use super::cluster::{LIMIT, ask, client, leader, replica, start};
 
-/// Blocks that each client asks for, one after the other.
+/// The number of blocks that each client requests sequentially.
 const ROUNDS: u32 = 200;
 
 async fn block(client: &PlacementClient, count: u32) -> u64 {
@@ -40,7 +40,7 @@ async fn last_granted(client: &PlacementClient) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restarted_replica_goes_on_above_its_ceiling() {
+async fn restarted_replica_resumes_above_its_ceiling() {
     let engine = MemoryEngine::new();
     let members = start(std::slice::from_ref(&engine), 1).await;
     let client_before = client(&members);
@@ -48,13 +48,15 @@ async fn a_restarted_replica_goes_on_above_its_ceiling() {
     assert_eq!(block(&client_before, 5).await, 2);
     assert_eq!(block(&client_before, 1).await, 7);
     assert_eq!(last_granted(&client_before).await, 7);
-    // Larger than what is left: it waits for the log.
+    // The block exceeds the remaining revisions, so it waits for a raise.
     assert_eq!(block(&client_before, 500_000).await, 8);
     for member in members.into_values() {
         let mut leadership = member.group.watch_leadership();
         member.stop().await;
         let ended = leadership.wait_for(|leadership| !leadership.here);
-        ended.await.expect("a stopped replica leads no more");
+        ended
+            .await
+            .expect("a stopped replica is no longer the leader");
     }
 
     let members = start(&[engine], 1).await;
@@ -66,11 +68,11 @@ async fn a_restarted_replica_goes_on_above_its_ceiling() {
     assert_eq!(
         catalog.epoch().0,
         1,
-        "the cluster is still initialized, once"
+        "the cluster was initialized exactly once"
     );
 }
 
-/// The grants of one client, in its order.
+/// Requests blocks sequentially and returns them in order.
 async fn asker(
     client: PlacementClient,
     count: u32,
@@ -86,7 +88,7 @@ async fn asker(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn grants_rise_over_a_change_of_leader() {
+async fn grants_increase_across_leader_changes() {
     let engines: Vec<MemoryEngine> = (0..3).map(|_| MemoryEngine::new()).collect();
     let mut members = start(&engines, 3).await;
     let (granted, mut progress) = watch::channel(0);
@@ -96,8 +98,8 @@ async fn grants_rise_over_a_change_of_leader() {
         .map(|count| tokio::spawn(asker(client(&members), count, granted.clone())))
         .collect();
 
-    // The leader goes in the middle of it. Two of three are needed, so the next one stays and
-    // hands the lead over instead.
+    // Stop the leader midway. The quorum needs two of three nodes, so the next leader stays up and transfers leadership
+    // instead.
     progress
         .wait_for(|granted| *granted >= ROUNDS / 2)
         .await
@@ -115,7 +117,7 @@ async fn grants_rise_over_a_change_of_leader() {
     for asker in askers {
         let blocks = asker.await.unwrap();
         let rise = blocks.windows(2).all(|pair| pair[0].1 < pair[1].0);
-        assert!(rise, "the grants of one client go back");
+        assert!(rise, "a client's grants decreased");
         all.extend(blocks);
     }
     all.sort_unstable();
@@ -125,9 +127,9 @@ async fn grants_rise_over_a_change_of_leader() {
     assert!(all.last().unwrap().1 <= last);
 }
 
-/// A node without a replica has nothing but its question for the map.
+/// A node without a placement replica can learn of a new leader only from its pending map request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_waiting_question_hears_of_the_next_leader() {
+async fn pending_map_request_returns_on_leader_change() {
     let engines: Vec<MemoryEngine> = (0..3).map(|_| MemoryEngine::new()).collect();
     let members = start(&engines, 3).await;
     let first = leader(&members).await;
@@ -145,7 +147,9 @@ async fn a_waiting_question_hears_of_the_next_leader() {
     let asked = members[&first].group.hand_over(replica(other)).await;
     asked.unwrap();
     let answered = tokio::time::timeout(LIMIT, waiting).await;
-    let answered = answered.expect("before the wait is over").unwrap();
+    let answered = answered
+        .expect("the response arrives before the wait expires")
+        .unwrap();
     assert!(matches!(answered, Ok(PlacementResponseBody::Map(none)) if none.map.is_empty()));
     assert!(client.leading().term > before);
     for member in members.into_values() {

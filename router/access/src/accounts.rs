@@ -1,4 +1,4 @@
-//! Users and roles, for those who may change them.
+//! Management of users and roles, and login.
 
 use std::sync::Arc;
 
@@ -14,10 +14,10 @@ use super::Asks;
 use super::passwords::PASSWORD_BYTES_MAX;
 use crate::Frontend;
 
-/// Whom somebody wants to know of.
+/// The accounts that a caller wants to read.
 #[derive(Debug, Clone, Copy)]
 pub enum About<'a> {
-    /// Everybody.
+    /// All users and roles.
     All,
     /// A user.
     User(&'a str),
@@ -25,14 +25,14 @@ pub enum About<'a> {
     Role(&'a str),
 }
 
-/// Nothing was changed.
+/// The error of a change to users or roles.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unchanged {
-    /// For what the accounts are like.
+    /// The current state of the accounts does not allow the change.
     Refused(Refusal),
-    /// For another reason: a word for programs, and a sentence.
+    /// Any other rejection, with an error code and a message.
     Other(String, String),
-    /// It may have been changed, or not, or the visitor may not do it.
+    /// The request was denied, or it failed and may have been applied.
     Failed(Error),
 }
 
@@ -43,7 +43,7 @@ impl From<Error> for Unchanged {
 }
 
 impl Frontend {
-    /// Users and roles as they are now, for those who may see all of them. Everybody may look at themselves.
+    /// Returns the current users and roles. Requires the `admin` privilege, except for the caller's own user and roles.
     pub async fn accounts(&self, about: About<'_>, deadline: Instant) -> Result<Arc<Known>, Error> {
         let known = self.newest_accounts(deadline).await?;
         let own = self.principal().name();
@@ -64,17 +64,19 @@ impl Frontend {
         Ok(known)
     }
 
-    /// The same for what everybody may know.
+    /// Returns the current accounts without a permission check, for public information.
     pub async fn newest_accounts(&self, deadline: Instant) -> Result<Arc<Known>, Error> {
         let is_new = self.shared.roster.refresh(deadline).await;
         let known = self.shared.roster.now().clone();
         known.filter(|_| is_new).ok_or_else(|| Error {
-            reason: Reason::Unavailable("the placement group has the users and roles".to_owned()),
+            reason: Reason::Unavailable(
+                "cannot load users and roles: placement group unavailable".to_owned(),
+            ),
             outcome: Outcome::Read,
         })
     }
 
-    /// Changes users or roles; the version that has the change. All nodes that are up go by it then.
+    /// Changes users or roles and returns the new accounts version, once all live nodes enforce it.
     pub async fn change_accounts(
         &self,
         change: Change,
@@ -106,37 +108,40 @@ impl Frontend {
             });
         }
         self.shared.roster.hear(operated.change);
-        // If it can't be had now, it comes by itself.
+        // If this refresh fails, the roster catches up in the background.
         self.shared.roster.refresh(deadline).await;
         Ok(operated.change)
     }
 
-    /// Rights count from now on.
+    /// Enables authentication.
     pub async fn guard(&self, deadline: Instant) -> Result<u64, Unchanged> {
         let mut secret = [0; 32];
         rand::fill(&mut secret).map_err(|_| Error {
-            reason: Reason::Unavailable("the system gives no random bytes".to_owned()),
+            reason: Reason::Unavailable(
+                "failed to get random bytes from the operating system".to_owned(),
+            ),
             outcome: Outcome::NotApplied,
         })?;
         let secret = secret.to_vec().into();
         self.change_accounts(Change::TurnOn(secret), deadline).await
     }
 
-    /// The hash that is kept of a password.
+    /// Hashes a password for storage.
     pub async fn hash(&self, password: String) -> Result<String, Error> {
         let refused = |reason| Error {
             reason,
             outcome: Outcome::NotApplied,
         };
         if password.len() > PASSWORD_BYTES_MAX {
-            let why = format!("a password has at most {PASSWORD_BYTES_MAX} bytes");
+            let why = format!("the password is longer than {PASSWORD_BYTES_MAX} bytes");
             return Err(refused(Reason::Invalid(why)));
         }
         let hash = self.shared.passwords.hash(password).await;
         hash.map_err(|_| refused(Reason::Denied(Denial::Crowded)))
     }
 
-    /// A token for a user with a password, and when it ends in seconds of Unix time; `None`: nobody has to sign in.
+    /// Verifies a password and returns a token with its expiry in Unix seconds. Returns `None` if authentication is
+    /// disabled.
     pub async fn sign_in(
         &self,
         name: &str,

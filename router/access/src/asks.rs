@@ -1,25 +1,25 @@
-//! What a request wants to do, as far as rights are concerned.
+//! The actions that permission checks apply to.
 
 use caucus_accounts::{Access, Duty, Rights};
 use caucus_api::shard::{Span, Txn};
 use caucus_api::{TxnOp, ZnodeStepKind, znode};
 
-/// One thing that somebody wants to do.
+/// An action to authorize.
 #[derive(Debug, Clone, Copy)]
 pub enum Asks<'a> {
-    /// Something that every user may do.
+    /// An action that every authenticated user may perform.
     SignedIn,
-    /// To compact history.
+    /// Compacting history.
     Compact,
-    /// To use a lease regardless of its owner and its keys, which requires write permission on all keys.
+    /// Using a lease regardless of its owner and its keys, which requires write permission on all keys.
     Lease(u64),
-    /// Something that only some may do, whatever the keys.
+    /// An action that requires a cluster privilege, independent of keys.
     Duty(Duty),
-    /// To do something with one key.
+    /// Access to one key.
     Key(Access, &'a [u8]),
-    /// With all keys from one to before another, which is empty if there is none.
+    /// Access to the key range `[start, end)`. An empty end means no upper bound.
     Range(Access, &'a [u8], &'a [u8]),
-    /// All that a transaction can do, with each of its branches.
+    /// Every access in any branch of a transaction.
     Txn(&'a Txn),
 }
 
@@ -36,7 +36,7 @@ impl Asks<'_> {
         }
     }
 
-    /// Whether something would be changed.
+    /// Whether the action modifies state.
     #[inline]
     pub(crate) fn is_write(&self) -> bool {
         match self {
@@ -46,7 +46,7 @@ impl Asks<'_> {
         }
     }
 
-    /// Why a user may not do it.
+    /// Returns the error message for a user who is denied this action.
     pub(crate) fn refusal(&self, user: &str) -> String {
         let shown = |key: &[u8]| String::from_utf8_lossy(key).into_owned();
         let verb = |access| match access {
@@ -55,14 +55,14 @@ impl Asks<'_> {
             Access::ReadWrite => "read and write",
         };
         match *self {
-            Asks::SignedIn => format!("the user `{user}` may not do this"),
+            Asks::SignedIn => format!("the user `{user}` may not perform this operation"),
             Asks::Compact => format!("the user `{user}` needs a role with the privilege `compact`"),
             Asks::Lease(id) => format!(
                 "the user `{user}` may not use the lease {id:016x}: it belongs to another user, or has keys that `{user}` may not write"
             ),
             Asks::Duty(duty) => {
                 let duty = format!("{duty:?}").to_lowercase();
-                format!("the user `{user}` needs a role with the duty `{duty}`")
+                format!("the user `{user}` needs a role with the privilege `{duty}`")
             }
             Asks::Key(access, key) => {
                 format!(
@@ -73,7 +73,7 @@ impl Asks<'_> {
             }
             Asks::Range(access, start, []) => {
                 format!(
-                    "the user `{user}` may not {} all keys from `{}` on",
+                    "the user `{user}` may not {} all keys from `{}` onward",
                     verb(access),
                     shown(start)
                 )
@@ -81,11 +81,13 @@ impl Asks<'_> {
             Asks::Range(access, start, end) => {
                 let (start, end) = (shown(start), shown(end));
                 format!(
-                    "the user `{user}` may not {} all keys from `{start}` to before `{end}`",
+                    "the user `{user}` may not {} all keys in the range [`{start}`, `{end}`)",
                     verb(access)
                 )
             }
-            Asks::Txn(_) => format!("the user `{user}` may not do all that the transaction can do"),
+            Asks::Txn(_) => format!(
+                "the user `{user}` lacks permission for a compare or an operation of the transaction"
+            ),
         }
     }
 }
@@ -108,7 +110,7 @@ fn may_transact(rights: &Rights, txn: &Txn) -> bool {
             Some(TxnOp::Place(place)) => rights.may(also_read(place.previous), &place.key),
             Some(TxnOp::Remove(remove)) => may(also_read(remove.previous), &remove.span),
             Some(TxnOp::Txn(inner)) => may_transact(rights, inner),
-            // The answer has the new value, which tells of the old one.
+            // The response contains the new value, which reveals the old one.
             Some(TxnOp::Change(change)) => rights.may(Access::ReadWrite, &change.key),
             Some(TxnOp::Sequence(sequence)) => {
                 rights.may(Access::ReadWrite, &sequence.counter)
@@ -155,13 +157,13 @@ mod tests {
             )));
         }
         for change in changes {
-            accounts.apply(change).expect("it is in order");
+            accounts.apply(change).expect("the change is valid");
         }
-        accounts.rights("a").expect("there is one")
+        accounts.rights("a").expect("the user exists")
     }
 
     #[test]
-    fn a_transaction_needs_the_rights_of_all_its_branches() {
+    fn a_transaction_requires_permissions_for_all_branches() {
         let rights = rights(&[
             ("/r/", Access::Read),
             ("/w/", Access::Write),

@@ -1,5 +1,5 @@
-//! Who did what, from where: a line of JSON for each write, each act of an operator, and each refusal for want of a right.
-//! Keys stand in it, and no values, passwords or tokens.
+//! The audit log: one JSON line for each write, operator action and permission denial. Lines contain keys, but never
+//! values, passwords or tokens.
 
 use bytes::Bytes;
 use caucus_accounts::Access;
@@ -15,27 +15,27 @@ use super::{Asks, Unchanged};
 use crate::Frontend;
 use crate::json::name;
 
-/// Lines that wait to be written. When there are more, requests wait with them: none is left out.
+/// The maximum number of queued lines. When the queue is full, requests block, so no line is dropped.
 const WAITING_MAX: usize = 10_000;
-/// Keys that one line names.
+/// The maximum number of keys listed in one line.
 const KEYS_MAX: usize = 20;
 
-/// Where the lines go.
+/// The sending side of the audit log.
 #[derive(Debug, Clone)]
 pub struct Audit(mpsc::Sender<String>);
 
 impl Audit {
-    /// And where they come out, each without its end.
+    /// Creates the sender and the receiver. Lines have no trailing newline.
     pub fn new() -> (Audit, mpsc::Receiver<String>) {
         let (sender, lines) = mpsc::channel(WAITING_MAX);
         (Audit(sender), lines)
     }
 }
 
-/// A line that lacks only what came of it.
+/// An audit line that lacks only its result.
 pub(super) struct Draft(Value);
 
-/// What came of an act.
+/// Maps an error to the `result` field of an audit line.
 pub(super) trait Fate {
     fn fate(&self) -> &'static str;
 }
@@ -74,13 +74,13 @@ impl Fate for caucus_client::PlacementError {
 }
 
 impl Frontend {
-    /// Whether somebody wants to know what is done here.
+    /// Whether the audit log is enabled.
     #[inline]
     pub(super) fn is_audited(&self) -> bool {
         self.shared.audit.is_some()
     }
 
-    /// Begins a line; nothing, if nobody wants to know, or the node itself does it.
+    /// Starts an audit line. Returns `None` if the audit log is disabled or the principal is the system.
     pub(super) fn draft(&self, did: &str, about: impl FnOnce() -> Value) -> Option<Draft> {
         if !self.is_audited() || self.is_system() {
             return None;
@@ -101,19 +101,19 @@ impl Frontend {
         Some(Draft(line))
     }
 
-    /// Writes a line down.
+    /// Completes an audit line and queues it.
     pub(super) async fn note(&self, draft: Option<Draft>, result: &str) {
         if let Some(Draft(mut line)) = draft
             && let Some(Audit(lines)) = &self.shared.audit
         {
             line["result"] = result.into();
-            // Nobody reads any more: the node is stopping.
+            // The receiver is closed only when the node is shutting down.
             _ = lines.send(line.to_string()).await;
         }
     }
 
-    /// Writes down what came of something, and gives it back. Not the work itself: a future that is handed on takes its
-    /// place in memory twice.
+    /// Records a result in the audit log and returns it. Takes the result rather than the future, which would be stored
+    /// twice.
     pub(super) async fn noted<T, E: Fate>(
         &self,
         draft: Option<Draft>,
@@ -126,7 +126,7 @@ impl Frontend {
         done
     }
 
-    /// Writes down that somebody had no right to something.
+    /// Records a permission denial.
     pub(super) async fn note_denial(&self, asks: &Asks<'_>) {
         let access = |access| match access {
             Access::Read => "read",
@@ -150,7 +150,7 @@ impl Frontend {
     }
 }
 
-/// Some keys.
+/// Returns up to `KEYS_MAX` keys as JSON.
 pub(super) fn keys<'a>(keys: impl Iterator<Item = &'a [u8]>) -> Value {
     let keys = keys.take(KEYS_MAX).map(key);
     keys.collect::<Vec<_>>().into()
@@ -171,7 +171,7 @@ fn range(start: &[u8], end: &[u8]) -> Value {
     named
 }
 
-/// What a transaction may write; null: nothing.
+/// Returns the keys and ranges that a transaction may write, or null if there are none.
 pub(super) fn written(txn: &Txn) -> Value {
     let mut found = Vec::new();
     collect(txn, &mut found);

@@ -1,11 +1,11 @@
-//! `GET /v1/backup`: what goes into a backup, as it is read.
+//! `GET /v1/backup`: streams the contents of a backup.
 //!
 //! ```text
-//!  leases ─▶ pages of a listing at a revision, from the nearest replicas   a full one
-//!         ╰▶ a watch from after one revision up to another                 changes
+//!  leases ─▶ pages of a listing at a revision, from the nearest replicas   full backup
+//!         ╰▶ a watch from after one revision up to another                 incremental backup
 //! ```
 //!
-//! A page is read while the one before is sent, so two of them are in memory, whatever there is.
+//! The next page is read while the current one is sent, so at most two pages are in memory.
 
 use bytes::{Bytes, BytesMut};
 use caucus_api::backup::{Deleted, End, Entry, Kind, Lease};
@@ -21,20 +21,21 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::{Frontend, Watches};
 
-/// The most silence of a watch that has something to tell.
+/// The maximum wait for the next update while the watch is catching up.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// A backup that has begun outlasts overload for this long on each page. The command line gives up after 60 s of silence.
+/// The time for which a running backup retries each page under overload. The command line gives up after 60 s without
+/// data.
 const OVERLOAD_MAX: Duration = Duration::from_secs(40);
-/// The pause after a page was rejected.
+/// The backoff after a page was rejected.
 const OVERLOAD_PAUSE: Duration = Duration::from_millis(500);
-const SILENT: &str = "a group doesn't tell its changes";
+const SILENT: &str = "timed out waiting for the changes of a group";
 
-/// What a backup wants to read.
+/// The parameters of a backup read.
 #[derive(Debug, Clone, Default)]
 pub struct Wanted {
-    /// As of when; `None`: now.
+    /// The revision to read at; `None` for the current one.
     pub revision: Option<Revision>,
-    /// Only what has changed since.
+    /// Selects only the changes after this revision.
     pub after: Option<Revision>,
     /// The first key.
     pub from: Bytes,
@@ -88,7 +89,8 @@ impl Frontend {
         wanted: Wanted,
         deadline: Instant,
     ) -> Result<(Revision, BoxStream<'static, Bytes>), ContentsError> {
-        // Before the revision is chosen: a key that is there then has a lease of these, or a newer one.
+        // List leases before choosing the revision, so that any key at that revision has one of these leases or a newer
+        // one.
         let leases = self.leases(deadline).await?;
         let revision = match wanted.revision {
             Some(revision) => {
@@ -147,11 +149,11 @@ impl Frontend {
         if until > after {
             watches.open(0, &spec, deadline).await?;
             watches.reach(0, until);
-            // Whether the past is still known is told before anything that happened.
+            // Wait for the first update, because compaction is reported before any event.
             let told = timeout_at(deadline, watches.next()).await;
             match told.map(|message| message.update) {
                 Ok(WatchUpdate::Ended(WatchEnd::Compacted { revision })) => {
-                    let why = format!("what happened before revision {revision} isn't kept");
+                    let why = format!("the history before revision {revision} is compacted");
                     return Err(ContentsError::Compacted(why));
                 }
                 Ok(update) => first = Some(update),
@@ -167,7 +169,7 @@ impl Frontend {
     }
 }
 
-/// What is still to be sent.
+/// The part of the backup that remains to be sent.
 enum Rest {
     Page(Page, Keys),
     /// The next page is being read. The read stops when the client disconnects.
@@ -178,13 +180,13 @@ enum Rest {
 
 struct Keys {
     router: Frontend,
-    /// Of each page.
+    /// The timeout per page.
     timeout: Duration,
     listing: Listing,
 }
 
 impl Keys {
-    /// Reads a page after the first, and waits while the nodes reject long listings.
+    /// Reads a page after the first, and retries while the nodes reject long listings.
     async fn next_page(mut self) -> (Result<Page, Error>, Keys) {
         let give_up = Instant::now() + OVERLOAD_MAX;
         loop {
@@ -199,7 +201,7 @@ impl Keys {
     }
 
     async fn page(&mut self, deadline: Instant) -> Result<Page, Error> {
-        // Any replica does: leaders have enough to do.
+        // Prefer the nearest replica, to keep load off the leaders.
         self.listing.near = true;
         let early = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
         let near = self.router.list(&self.listing, Revision(0), early).await;
@@ -213,9 +215,9 @@ impl Keys {
 
 struct Changes {
     watches: Watches,
-    /// What was told already.
+    /// The first update, which was received before the stream started.
     first: Option<WatchUpdate>,
-    /// All up to here has been told.
+    /// The revision up to which all changes have been sent.
     through: u64,
     until: u64,
 }
@@ -228,7 +230,12 @@ async fn next(rest: Rest) -> Option<(Bytes, Rest)> {
         Rest::Coming(page) => match page.await {
             Ok((Ok(page), keys)) => (page, keys),
             Ok((Err(error), _)) => return Some((failed(error.to_string()), Rest::Nothing)),
-            Err(_) => return Some((failed("the node stops".to_owned()), Rest::Nothing)),
+            Err(_) => {
+                return Some((
+                    failed("the node is shutting down".to_owned()),
+                    Rest::Nothing,
+                ));
+            }
         },
     };
     let revision = keys.listing.revision.map_or(0, |revision| revision.0);

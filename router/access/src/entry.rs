@@ -1,4 +1,4 @@
-//! Who somebody is: by a token, a password or a certificate.
+//! Authentication by token, password or client certificate.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -16,9 +16,9 @@ use tokio::time::{Instant, sleep};
 use super::{Caller, Principal, tokens};
 use crate::Frontend;
 
-/// The cookie that the console keeps its token in.
+/// The cookie in which the console stores its token.
 const COOKIE: &str = "caucus_session";
-/// Clients of etcd send theirs in the first one, or through the gateway in the others.
+/// Token headers of etcd clients: the first for gRPC, the others for the JSON gateway.
 const TOKEN_HEADERS: [&str; 3] = [
     "token",
     "grpc-metadata-token",
@@ -26,39 +26,39 @@ const TOKEN_HEADERS: [&str; 3] = [
 ];
 const ASK_AGAIN: Duration = Duration::from_millis(50);
 
-/// The other end of a connection.
+/// The remote end of a connection.
 #[derive(Debug, Clone)]
 pub struct Peer {
-    /// Its address.
+    /// The remote address.
     pub address: SocketAddr,
-    /// The name in the certificate that it has shown, if that was checked.
+    /// The common name of the client certificate, if one was presented and verified.
     pub certificate: Option<Arc<str>>,
-    /// Whether it speaks TLS.
+    /// Whether the connection uses TLS.
     pub is_encrypted: bool,
-    /// Whom it was last.
+    /// The connection's last authenticated user.
     pub seen: Seen,
 }
 
-/// The user of the last request of a connection: nearly always that of the next one too.
+/// Caches the user of a connection's last request, because the next request almost always has the same one.
 #[derive(Debug, Clone, Default)]
 pub struct Seen(Arc<Mutex<Option<Last>>>);
 
 #[derive(Debug)]
 struct Last {
-    /// The header that said so.
+    /// The header value that carried the credentials.
     shown: HeaderValue,
-    /// The version of the accounts by which it was right.
+    /// The accounts version at which the credentials were valid.
     version: u64,
     at: Instant,
     caller: Arc<Caller>,
 }
 
-/// A token may end meanwhile.
+/// The TTL of a cached authentication. It is short because the token may expire.
 const SEEN_FOR: Duration = Duration::from_secs(5);
 
 impl Seen {
     fn caller(&self, shown: &HeaderValue, version: u64) -> Option<Arc<Caller>> {
-        let last = self.0.lock().expect("no panic under this lock");
+        let last = self.0.lock().expect("the mutex is not poisoned");
         let last = last.as_ref().filter(|last| {
             last.version == version && last.shown == shown && last.at.elapsed() < SEEN_FOR
         });
@@ -72,7 +72,7 @@ impl Seen {
             at: Instant::now(),
             caller,
         };
-        *self.0.lock().expect("no panic under this lock") = Some(last);
+        *self.0.lock().expect("the mutex is not poisoned") = Some(last);
     }
 }
 
@@ -82,7 +82,8 @@ enum Shown {
 }
 
 impl Frontend {
-    /// The frontend of whoever sends a request; `None`: nobody has to say who they are.
+    /// Authenticates a request and returns the frontend for its principal. Returns `None` if authentication and the
+    /// audit log are both disabled.
     pub async fn admit(&self, headers: &HeaderMap, peer: &Peer) -> Option<Frontend> {
         let from = Some(peer.address);
         if !self.is_guarded() {
@@ -105,7 +106,7 @@ impl Frontend {
         }
         let is_user = matches!(principal, Principal::User { .. });
         let caller = Arc::new(Caller { principal, from });
-        // By an older version than it was checked against, it is only checked again.
+        // `version` may be older than the one checked against, which only causes another check.
         if let Some(shown) = shown.filter(|_| is_user) {
             peer.seen.remember(shown.clone(), version, caller.clone());
         }
@@ -141,7 +142,7 @@ impl Frontend {
         if let Principal::User { .. } = principal {
             return principal;
         }
-        // The user may have come to be, or got the password, through another node just now.
+        // The user may just have been created, or the password changed, through another node.
         roster.refresh(deadline).await;
         let newer = roster.now().clone();
         let newer = newer.filter(|newer| newer.accounts().version() > known.accounts().version());
@@ -168,12 +169,12 @@ impl Frontend {
         }
     }
 
-    /// The clock on the wall, in seconds of Unix time.
+    /// Returns the wall-clock time in Unix seconds.
     fn now_s(&self) -> u64 {
         (self.options().unix_ms)() / 1000
     }
 
-    /// A token for a user, and when it ends.
+    /// Issues a token for a user and returns it with its expiry.
     pub(super) fn token(&self, accounts: &Accounts, name: &str) -> Option<(String, u64)> {
         tokens::issue(accounts, name, self.now_s())
     }
@@ -193,7 +194,7 @@ fn shown(headers: &HeaderMap) -> Option<Shown> {
     Some(Shown::Token(token.to_owned()))
 }
 
-/// `Basic …`, `Bearer …`, or a token alone, as clients of etcd send it.
+/// Parses `Basic …`, `Bearer …`, or a bare token as etcd clients send it.
 fn authorized(value: &str) -> Shown {
     let Some((scheme, rest)) = value.split_once(' ') else {
         return Shown::Token(value.to_owned());
@@ -206,13 +207,14 @@ fn authorized(value: &str) -> Shown {
     let pair = pair.and_then(|pair| String::from_utf8(pair).ok());
     let (name, password) = match pair.as_deref().and_then(|pair| pair.split_once(':')) {
         Some((name, password)) => (name, password),
-        // Nobody has an empty name.
+        // No user has an empty name, so authentication fails.
         None => ("", ""),
     };
     Shown::Password(name.to_owned(), password.to_owned())
 }
 
-/// The header that has a browser keep a token, or forget it. No page of another site can use it, and no script sees it.
+/// Returns the `Set-Cookie` value that stores or clears a token. The cookie is hidden from scripts and is not sent with
+/// cross-site requests.
 pub fn cookie(token: &str, lives_s: u64, is_encrypted: bool) -> String {
     let secure = if is_encrypted { "; Secure" } else { "" };
     format!("{COOKIE}={token}; Path=/; Max-Age={lives_s}; HttpOnly; SameSite=Strict{secure}")
@@ -233,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_and_passwords_come_in_many_headers() {
+    fn credentials_are_parsed_from_all_supported_headers() {
         assert_eq!(told("authorization", "Bearer abc"), "token abc");
         assert_eq!(told("authorization", "bearer  abc "), "token abc");
         assert_eq!(told("authorization", "abc"), "token abc");

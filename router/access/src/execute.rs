@@ -1,4 +1,4 @@
-//! Transactions of a known form: sent, and what became of each operation by its place.
+//! Executes transactions of a known structure and exposes each operation's result by index.
 
 use caucus_api::TxnOpAnswer;
 use caucus_api::shard::{Answer, Changed, Problem, Ranged, Record, Sequenced};
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::Frontend;
 
 impl Frontend {
-    /// Executes a transaction of a known form; once for all that have the same name.
+    /// Executes a transaction of a known structure, at most once per idempotency key.
     pub async fn execute(
         &self,
         txn: TxnBuilder,
@@ -20,7 +20,7 @@ impl Frontend {
         let transacted = self.txn(txn.build(), name, deadline).await?;
         let done = transacted.done;
         if done.forgotten {
-            // Executed by an earlier try, and the past in which its answers could be read again is compacted.
+            // An earlier attempt executed it, and the history needed to rebuild its results is compacted.
             return Err(Error {
                 reason: Reason::Expired,
                 outcome: Outcome::Unknown,
@@ -40,39 +40,42 @@ impl Frontend {
 /// The result of a transaction.
 #[derive(Debug)]
 pub struct Done {
-    /// Its compares held.
+    /// Whether the compares succeeded.
     pub held: bool,
-    /// Its revision.
+    /// The transaction's revision.
     pub revision: Revision,
-    /// The store's, at or above it.
+    /// The store's revision, at or above the transaction's.
     pub store: Revision,
-    /// The result may be that of an earlier request with the same idempotency key.
+    /// Whether the result may belong to an earlier request with the same idempotency key.
     pub may_be_replayed: bool,
-    /// An operation asked for what can't be: nothing was done.
+    /// Set if an operation was invalid, in which case nothing was applied.
     pub problem: Option<Problem>,
     answers: Vec<Answer>,
 }
 
 impl Done {
-    /// An error if an operation asked for what can't be.
+    /// Returns an error if an operation was invalid.
     pub fn possible(self) -> Result<Done, Error> {
         match &self.problem {
             None => Ok(self),
             Some(problem) => Err(Error {
-                reason: Reason::Invalid(format!("it cannot be executed: {:?}", problem.kind())),
+                reason: Reason::Invalid(format!(
+                    "cannot execute the transaction: {:?}",
+                    problem.kind()
+                )),
                 outcome: Outcome::NotApplied,
             }),
         }
     }
 
-    /// Whether steps in a tree of nodes were refused.
+    /// Whether a znode operation was rejected.
     pub fn has_refused(&self) -> bool {
         self.answers.iter().any(
             |answer| matches!(&answer.answer, Some(TxnOpAnswer::Znodes(done)) if done.refusal != 0),
         )
     }
 
-    /// The findings of the `at`th operation of the list that was executed.
+    /// Takes the range result of operation `at` in the executed branch.
     pub fn ranged(&mut self, at: usize) -> Ranged {
         match self.take(at) {
             Some(TxnOpAnswer::Ranged(ranged)) => ranged,
@@ -80,13 +83,13 @@ impl Done {
         }
     }
 
-    /// The record of the only key that the `at`th operation read.
+    /// Takes the record of the single key that operation `at` read.
     pub fn record(&mut self, at: usize) -> Option<Record> {
         let item = self.ranged(at).items.into_iter().next()?;
         item.record
     }
 
-    /// The numbers of the `at`th operation.
+    /// Takes the sequence numbers that operation `at` allocated.
     pub fn sequenced(&mut self, at: usize) -> Sequenced {
         match self.take(at) {
             Some(TxnOpAnswer::Sequenced(sequenced)) => sequenced,
@@ -94,7 +97,7 @@ impl Done {
         }
     }
 
-    /// The result of the `at`th operation.
+    /// Takes the result of the in-place update at index `at`.
     pub fn changed(&mut self, at: usize) -> Changed {
         match self.take(at) {
             Some(TxnOpAnswer::Changed(changed)) => changed,

@@ -31,7 +31,8 @@ pub(crate) struct Shared {
 }
 
 impl Frontend {
-    /// An anonymous handle. A node shares one between all protocols; its own work uses [`as_system`](Self::as_system).
+    /// Creates an anonymous handle. A node shares one between all protocols; its own work uses
+    /// [`as_system`](Self::as_system).
     pub fn new(router: Router, roster: Roster, audit: Option<Audit>) -> Frontend {
         Frontend {
             shared: Arc::new(Shared {

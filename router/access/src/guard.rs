@@ -1,4 +1,4 @@
-//! What a frontend does with the store, each only for those who may.
+//! Wrappers around the router's operations that enforce permissions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use super::Asks;
 use super::audit::{self, Draft};
 use crate::Frontend;
 
-/// With keys. All are as the router's.
+/// Key operations, with the same semantics as the router's.
 impl Frontend {
     /// Writes one key. The write requires permission, and counts against limits and quotas.
     pub async fn write(
@@ -163,7 +163,7 @@ impl Frontend {
         self.noted(draft, work.await).await
     }
 
-    /// Of a transaction that may write something.
+    /// Starts an audit line if the transaction may write.
     fn draft_of(&self, txn: &Txn) -> Option<Draft> {
         let written = self.is_audited().then(|| audit::written(txn))?;
         match written.is_null() {
@@ -172,7 +172,7 @@ impl Frontend {
         }
     }
 
-    /// Operations that the visitor may not do are refused, and the others are done.
+    /// Authorizes each operation separately: denied operations fail, and the others are executed.
     pub async fn batch(&self, ops: Vec<Op>, deadline: Instant) -> Vec<Result<OpAnswer, Error>> {
         if (self.is_system() || !self.asks_who()) && !self.has_quotas() {
             return self.shared.router.batch(ops, deadline).await;
@@ -210,7 +210,7 @@ impl Frontend {
         answers.flatten().collect()
     }
 
-    /// For a store that takes the place of another one.
+    /// Advances the revision, for a cluster that replaces another store.
     pub async fn skip_to(&self, to: Revision, deadline: Instant) -> Result<Revision, Error> {
         self.allow(Asks::Duty(Duty::Admin), deadline).await?;
         let draft = self.draft("skip_revisions", || to.0.into());
@@ -237,7 +237,7 @@ impl Frontend {
     }
 }
 
-/// What a condition says of a key is worth as much as reading it.
+/// Returns the action of a write. A condition reveals the key's state, so it also requires read permission.
 fn of_write(write: &Write) -> Asks<'_> {
     let access = match write.condition {
         Some(_) => Access::ReadWrite,
@@ -249,7 +249,7 @@ fn of_write(write: &Write) -> Asks<'_> {
     }
 }
 
-/// With the cluster. Protocols ask for the right themselves, and say in their words that it isn't there.
+/// Cluster operations. Protocol servers check the privilege first, to report a denial in their own format.
 impl Frontend {
     /// Sends an operator request to the placement group, if the principal has the privilege for it.
     pub async fn operate(
@@ -266,7 +266,7 @@ impl Frontend {
         allowed.map_err(|error| PlacementError::Refused(error.to_string()))?;
         let draft = match duty {
             Duty::Rebalance => self.draft("operate", || format!("{operation:?}").into()),
-            // What is only asked, and what is noted in better words.
+            // Queries are not audited, and account changes have their own audit lines.
             Duty::None | Duty::Status | Duty::Admin => None,
         };
         let work = self.shared.router.operate(operation, deadline);
@@ -286,9 +286,9 @@ impl Frontend {
     }
 }
 
-/// What tells nothing of keys.
+/// Operations that reveal no keys and need no permission.
 impl Frontend {
-    /// The settings.
+    /// Returns the router's options.
     #[inline]
     pub fn options(&self) -> &RouterOptions {
         self.shared.router.options()
@@ -366,7 +366,7 @@ impl Frontend {
         self.shared.router.placement_report(deadline).await
     }
 
-    /// Names keys: for those who may see the state of the cluster.
+    /// The result contains keys, so callers must check the `status` privilege.
     pub async fn load(&self, deadline: Instant) -> Option<Load> {
         self.shared.router.load(deadline).await
     }
@@ -386,7 +386,7 @@ impl Frontend {
         self.shared.router.health(deadline).await
     }
 
-    /// Whether the node is about to stop.
+    /// Whether the node is about to shut down.
     #[inline]
     pub fn is_leaving(&self) -> bool {
         self.shared.router.is_leaving()

@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-/// Bytes as text, or in base64 under another name.
+/// Sets `field` to the bytes as text, or `field` with the suffix `64` to their base64 if they are not UTF-8.
 pub fn name(described: &mut Value, field: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => described[field] = text.into(),

@@ -44,7 +44,8 @@ enum Use {
     /// Attaches these keys.
     Attach(Vec<Bytes>),
     Revoke,
-    /// Ends the lease in a transaction. The group rejects this unless the same transaction deletes all keys of the lease.
+    /// Drops the lease in a transaction. The group rejects this unless the same transaction deletes all keys of the
+    /// lease.
     Drop,
 }
 
@@ -192,13 +193,13 @@ impl Frontend {
         Ok(ids.into_iter().map(ttl).collect())
     }
 
-    /// The TTL of a lease, which every user may read.
+    /// Returns the status of a lease, which every user may read.
     pub async fn lease(&self, id: u64, deadline: Instant) -> Result<LeaseStatus, LeaseError> {
         self.enter(Asks::SignedIn, deadline).await?;
         self.shared.router.lease(id, deadline).await
     }
 
-    /// The keys of a lease. The principal needs read permission on all of them.
+    /// Returns the keys of a lease. The principal needs read permission on all of them.
     pub async fn lease_keys(
         &self,
         lease: &LeaseStatus,
@@ -212,8 +213,8 @@ impl Frontend {
         Ok(keys)
     }
 
-    /// All leases for a principal that may read all keys. Other users see their own leases, and ownerless leases whose keys
-    /// they may read.
+    /// Lists all leases for a principal that may read all keys. Other users see their own leases, and ownerless leases
+    /// whose keys they may read.
     pub async fn leases(&self, deadline: Instant) -> Result<Vec<LeaseStatus>, LeaseError> {
         self.enter(Asks::SignedIn, deadline).await?;
         let leases = self.shared.router.leases(deadline).await?;
@@ -274,7 +275,7 @@ impl Frontend {
 
 /// Authorization.
 impl Frontend {
-    /// Refuses a write that attaches its key to a lease which the principal may not use.
+    /// Rejects a write that attaches its key to a lease which the principal may not use.
     pub(super) async fn allow_leases_of_write(
         &self,
         write: &Write,
@@ -296,7 +297,7 @@ impl Frontend {
         Box::pin(self.allow_uses(uses.into_list(), deadline)).await
     }
 
-    /// The same for a transaction. The principal also becomes the owner of the leases that the transaction grants.
+    /// Authorizes the leases that a transaction uses, and makes the principal the owner of those that it grants.
     pub(super) async fn allow_leases_of_txn(
         &self,
         txn: &mut Txn,
@@ -316,7 +317,7 @@ impl Frontend {
         }
     }
 
-    /// A lease that does not exist passes: the operation itself reports that.
+    /// Authorizes lease operations. A missing lease passes, because the operation itself reports that error.
     async fn allow_uses(&self, uses: Vec<(u64, Use)>, deadline: Instant) -> Result<(), Error> {
         let not_applied = |error: Error| Error {
             outcome: Outcome::NotApplied,

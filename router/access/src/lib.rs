@@ -63,8 +63,8 @@ impl Frontend {
         }
     }
 
-    /// A handle with every permission. It is for the node's background work, and for work that is shared by clients which were
-    /// each authorized before.
+    /// Returns a handle with every permission, for the node's background work and for work shared by clients that are
+    /// already authorized.
     #[must_use]
     pub fn as_system(&self) -> Frontend {
         self.for_caller(Arc::new(Caller {
@@ -95,7 +95,8 @@ impl Frontend {
         map.is_some_and(|map| map.under_way().level >= caucus_ring::PRIVILEGES_LEVEL)
     }
 
-    /// Logs why a client is refused, at a limited rate. Failed authentication and missing permissions have separate budgets.
+    /// Logs why a client was rejected, at a limited rate. Failed authentication and missing permissions have separate
+    /// budgets.
     fn log_denial(&self, user: Option<&str>, denial: &Denial) {
         let (budget, what) = match denial {
             Denial::NoRight(_) => (&self.shared.denial_log, "permission denied"),
@@ -112,24 +113,24 @@ impl Frontend {
         }
     }
 
-    /// Whether rights are checked, as far as is known.
+    /// Whether authentication is enabled. Returns `true` until the accounts are loaded.
     #[inline]
     pub fn is_guarded(&self) -> bool {
         let known = self.shared.roster.now();
         known.as_ref().is_none_or(|known| known.accounts().is_on())
     }
 
-    /// Whether it matters who sends a request.
+    /// Whether clients must be identified, for authorization or for the audit log.
     #[inline]
     pub fn asks_who(&self) -> bool {
         self.is_audited() || self.is_guarded()
     }
 
-    /// Refuses an action that the principal may not perform.
+    /// Rejects an action that the principal may not perform.
     ///
     /// # Errors
     ///
-    /// [`Reason::Denied`]; or the permissions cannot be loaded from the placement group.
+    /// [`Reason::Denied`], or the permissions cannot be loaded from the placement group.
     pub async fn allow(&self, asks: Asks<'_>, deadline: Instant) -> Result<(), Error> {
         match self.judge(&asks) {
             Some(Ok(())) => Ok(()),
@@ -143,7 +144,7 @@ impl Frontend {
         self.spend(asks.is_write())
     }
 
-    /// `None`: nothing is known yet.
+    /// Checks an action against the cached accounts. Returns `None` if they are not loaded yet.
     #[inline]
     pub fn judge(&self, asks: &Asks<'_>) -> Option<Result<(), Denial>> {
         let known = self.shared.roster.now();

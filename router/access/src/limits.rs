@@ -1,7 +1,7 @@
-//! How much somebody gets: requests, watches and leases of a user at this node, and keys and bytes below a prefix.
+//! Per-node limits on a user's requests, watches and leases, and quotas on the keys and bytes under a prefix.
 //!
-//! What there is below a prefix is counted by whoever writes there, at most once a second, and more seldom if counting takes long.
-//! So a burst can go beyond a quota, and what was deleted counts for a moment longer.
+//! Each node that writes under a prefix counts its usage at most once per second, and less often if counting is slow. A
+//! burst can therefore exceed a quota, and deleted keys still count briefly.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
@@ -21,44 +21,44 @@ use super::Principal;
 use crate::Frontend;
 use crate::metrics::{self, Limit};
 
-/// A user who was silent may send so much at once.
+/// The burst allowance of an idle user, as a duration at the allowed rate.
 const BURST: Duration = Duration::from_secs(1);
-/// Nothing is counted again before.
+/// The minimum interval between two counts of a prefix.
 const COUNTED_FOR: Duration = Duration::from_secs(1);
-/// Counting takes at most this part of the time of one core.
+/// Counting uses at most `1 / COUNTING_PART` of one core.
 const COUNTING_PART: u32 = 20;
-/// Leases are looked for again that often, while a user has as many as allowed.
+/// The interval at which a user's leases are checked for expiry while the user is at the limit.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-/// What users have at this node, and what there is below prefixes.
+/// Per-user usage on this node, and usage under prefixes.
 #[derive(Default)]
 pub(crate) struct Account {
     users: Mutex<HashMap<Arc<str>, Had>>,
     meters: Mutex<HashMap<Bytes, Arc<Meter>>>,
 }
 
-/// What one user has.
+/// One user's usage.
 #[derive(Default)]
 struct Had {
-    /// When all that was asked for would have been done at the allowed rate.
+    /// The time at which all admitted requests would finish at the allowed rate.
     due: Option<Instant>,
-    /// One more than there are open watches.
+    /// The strong count is the number of open watches plus one.
     watches: Arc<()>,
     leases: HashSet<u64>,
-    /// When it was last seen which of the leases still live.
+    /// The last time that expired leases were removed from `leases`.
     looked: Option<Instant>,
 }
 
-/// An open watch of a user with a limit, as long as somebody has it.
+/// Counts one open watch against its user's limit until dropped.
 pub(super) struct Ticket {
     _one: Arc<()>,
 }
 
-/// What there is below one prefix.
+/// Tracks the usage under one prefix.
 #[derive(Default)]
 struct Meter {
     used: Mutex<Option<Used>>,
-    /// Held while somebody counts.
+    /// Held during a count.
     counting: tokio::sync::Mutex<()>,
 }
 
@@ -66,14 +66,14 @@ struct Meter {
 struct Used {
     keys: u64,
     bytes: u64,
-    /// The next count is due.
+    /// The time at which the next count is due.
     until: Instant,
 }
 
 /// A key that is about to be written.
 struct Growth {
     key: Bytes,
-    /// Of its new value, or of what is appended to the one that it has.
+    /// The size of the new value, or of the appended data.
     bytes: u64,
     appends: bool,
 }
@@ -87,7 +87,7 @@ impl Growth {
         }
     }
 
-    /// Keys and bytes that there will be more. `before`: its value.
+    /// Returns the increase in keys and bytes. `before` is the size of the current value, if the key exists.
     fn over(&self, before: Option<u64>) -> (u64, u64) {
         match before {
             None => (1, self.key.len() as u64 + self.bytes),
@@ -109,7 +109,7 @@ fn limited(limit: Limit, is_write: bool, why: String) -> Error {
 }
 
 impl Frontend {
-    /// The limits of the visitor, if there are any.
+    /// Returns the principal's name and limits, if it has any limits.
     fn limits(&self) -> Option<(&Arc<str>, Limits)> {
         let Principal::User { name, rights, .. } = self.principal() else {
             return None;
@@ -118,7 +118,7 @@ impl Frontend {
         (limits != Limits::default()).then_some((name, limits))
     }
 
-    /// Counts a request of the visitor.
+    /// Counts a request against the principal's rate limit.
     pub(super) fn spend(&self, is_write: bool) -> Result<(), Error> {
         let Some((name, limits)) = self.limits().filter(|(_, limits)| limits.requests > 0) else {
             return Ok(());
@@ -129,7 +129,7 @@ impl Frontend {
         let due = had.due.map_or(now, |due| due.max(now));
         if due > now + BURST {
             let why = format!(
-                "the user `{name}` may send {} requests a second to a node",
+                "the user `{name}` is limited to {} requests per second per node",
                 limits.requests
             );
             return Err(limited(Limit::Requests, is_write, why));
@@ -138,7 +138,7 @@ impl Frontend {
         Ok(())
     }
 
-    /// Counts a watch of the visitor, until the ticket goes.
+    /// Counts a watch against the principal's limit until the ticket is dropped.
     pub(super) fn watch_one_more(&self) -> Result<Option<Ticket>, Error> {
         let Some((name, limits)) = self.limits().filter(|(_, limits)| limits.watches > 0) else {
             return Ok(None);
@@ -147,7 +147,7 @@ impl Frontend {
         let had = users.entry(name.clone()).or_default();
         if Arc::strong_count(&had.watches) > limits.watches as usize {
             let why = format!(
-                "the user `{name}` may have {} watches at a node",
+                "the user `{name}` is limited to {} watches per node",
                 limits.watches
             );
             return Err(limited(Limit::Watches, false, why));
@@ -156,7 +156,7 @@ impl Frontend {
         Ok(Some(Ticket { _one: one }))
     }
 
-    /// Whether the visitor may have one more lease.
+    /// Fails if the principal has reached its lease limit.
     pub(super) async fn has_lease_left(&self, deadline: Instant) -> Result<(), LeaseError> {
         let Some((name, limits)) = self.limits().filter(|(_, limits)| limits.leases > 0) else {
             return Ok(());
@@ -185,11 +185,11 @@ impl Frontend {
                 return Ok(());
             }
         }
-        let why = format!("the user `{name}` may have {max} leases from a node");
+        let why = format!("the user `{name}` is limited to {max} leases per node");
         Err(limited(Limit::Leases, true, why).into())
     }
 
-    /// Counts a lease that the visitor got.
+    /// Counts a granted lease against the principal's limit.
     pub(super) fn has_lease(&self, granted: &Granted) {
         if let Some((name, _)) = self.limits().filter(|(_, limits)| limits.leases > 0) {
             let mut users = self.shared.account.users();
@@ -198,7 +198,7 @@ impl Frontend {
         }
     }
 
-    /// Whether there are quotas: most stores have none.
+    /// Whether any quota is set. Most clusters have none.
     #[inline]
     pub(super) fn has_quotas(&self) -> bool {
         let known = self.shared.roster.now();
@@ -207,7 +207,7 @@ impl Frontend {
             .is_some_and(|known| !known.accounts().quotas().is_empty())
     }
 
-    /// Whether there is room for a write.
+    /// Fails if the write would exceed a quota.
     pub(super) async fn has_room(&self, write: &Write, deadline: Instant) -> Result<(), Error> {
         if !self.has_quotas() {
             return Ok(());
@@ -222,7 +222,7 @@ impl Frontend {
         self.has_room_for(growth, deadline).await
     }
 
-    /// Whether there is room for all that a transaction may write.
+    /// Fails if the possible writes of a transaction would exceed a quota.
     pub(super) async fn has_room_for_txn(&self, txn: &Txn, deadline: Instant) -> Result<(), Error> {
         if !self.has_quotas() {
             return Ok(());
@@ -252,7 +252,7 @@ impl Frontend {
         if over(quota, used, below.len() as u64, all).is_none() {
             return Ok(());
         }
-        // What is there already makes room for what replaces it.
+        // An overwrite frees the space of the old value.
         let keys = below.iter().map(|growth| Op::Get {
             key: growth.key.clone(),
         });
@@ -271,16 +271,19 @@ impl Frontend {
             return Ok(());
         };
         let prefix = String::from_utf8_lossy(&quota.prefix);
-        let why = format!("there may be {most} {} below `{prefix}`", limit.name());
+        let why = format!(
+            "the quota allows at most {most} {} under `{prefix}`",
+            limit.name()
+        );
         Err(limited(limit, true, why))
     }
 
-    /// What there is below the prefix of a quota, as it was counted last.
+    /// Returns the most recently counted usage under a quota's prefix.
     async fn used(&self, quota: &Quota, deadline: Instant) -> Result<Used, Error> {
         let meter = self.shared.account.meter(&quota.prefix);
         let known = meter.known();
         if let Some(used) = known {
-            // The count comes too late for this write, and in time for the next ones.
+            // Recount in the background. This write uses the stale count, and later writes the new one.
             if used.until <= Instant::now() && meter.counting.try_lock().is_ok() {
                 let (frontend, quota) = (self.as_system(), quota.clone());
                 let deadline = Instant::now() + self.options().timeout_max;
@@ -291,7 +294,7 @@ impl Frontend {
         self.count(&meter, quota, deadline).await
     }
 
-    /// Counts, or waits for who does.
+    /// Counts the usage, or waits for a count in progress.
     async fn count(&self, meter: &Meter, quota: &Quota, until: Instant) -> Result<Used, Error> {
         let Ok(_counting) = timeout_at(until, meter.counting.lock()).await else {
             return Err(Error {
@@ -321,11 +324,11 @@ impl Frontend {
             until: begun + COUNTED_FOR.max(begun.elapsed() * COUNTING_PART),
         };
         metrics::show_used(&quota.prefix, used.keys, used.bytes);
-        *meter.used.lock().expect("no panic under this lock") = Some(used);
+        *meter.used.lock().expect("the mutex is not poisoned") = Some(used);
         Ok(used)
     }
 
-    /// Keys and bytes below the prefix of a quota.
+    /// Returns the number of keys and bytes under a quota's prefix.
     pub async fn used_below(&self, quota: &Quota, deadline: Instant) -> Result<(u64, u64), Error> {
         let meter = self.shared.account.meter(&quota.prefix);
         let used = self.count(&meter, quota, deadline).await?;
@@ -335,22 +338,22 @@ impl Frontend {
 
 impl Account {
     fn users(&self) -> std::sync::MutexGuard<'_, HashMap<Arc<str>, Had>> {
-        self.users.lock().expect("no panic under this lock")
+        self.users.lock().expect("the mutex is not poisoned")
     }
 
     fn meter(&self, prefix: &Bytes) -> Arc<Meter> {
-        let mut meters = self.meters.lock().expect("no panic under this lock");
+        let mut meters = self.meters.lock().expect("the mutex is not poisoned");
         meters.entry(prefix.clone()).or_default().clone()
     }
 }
 
 impl Meter {
     fn known(&self) -> Option<Used> {
-        *self.used.lock().expect("no panic under this lock")
+        *self.used.lock().expect("the mutex is not poisoned")
     }
 }
 
-/// The limit that so much more would be beyond, and how high it is.
+/// Returns the limit that the additional keys and bytes would exceed, with its value.
 fn over(quota: &Quota, used: Used, keys: u64, bytes: u64) -> Option<(Limit, u64)> {
     let is_over = |most: u64, used: u64, more: u64| most > 0 && more > 0 && used + more > most;
     if is_over(quota.keys, used.keys, keys) {
@@ -359,7 +362,7 @@ fn over(quota: &Quota, used: Used, keys: u64, bytes: u64) -> Option<(Limit, u64)
     is_over(quota.bytes, used.bytes, bytes).then_some((Limit::Bytes, quota.bytes))
 }
 
-/// All branches count: which of them is taken is known too late.
+/// Collects the writes of all branches, because the executed branch is not known in advance.
 fn grown_by(txn: &Txn, growth: &mut Vec<Growth>) {
     for operation in txn.then.iter().chain(&txn.otherwise) {
         match &operation.operation {
@@ -400,7 +403,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_appended_needs_room_and_what_is_shorter_doesnt() {
+    fn appending_adds_usage_and_shrinking_does_not() {
         let mut growth = Growth::new(&Bytes::from_static(b"key"), 10);
         assert_eq!(growth.over(None), (1, 13));
         assert_eq!(growth.over(Some(4)), (0, 6));
@@ -410,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn what_replaces_needs_no_room_and_what_is_new_does() {
+    fn only_growth_can_exceed_a_quota() {
         let quota = Quota {
             prefix: Bytes::from_static(b"/a/"),
             keys: 10,
@@ -421,7 +424,7 @@ mod tests {
         assert_eq!(over(&quota, used(9, 99), 1, 1), None);
         assert_eq!(over(&quota, used(10, 50), 1, 1), Some((Limit::Keys, 10)));
         assert_eq!(over(&quota, used(9, 99), 1, 2), Some((Limit::Bytes, 100)));
-        // Beyond both since they were lowered.
+        // Usage exceeds both limits, as after lowering a quota.
         assert_eq!(over(&quota, used(20, 200), 0, 0), None);
         let open = Quota { keys: 0, ..quota };
         assert_eq!(over(&open, used(20, 0), 1, 1), None);

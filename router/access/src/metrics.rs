@@ -3,15 +3,15 @@
 use metrics::{Counter, counter, gauge};
 
 caucus_metrics::table! {
-    /// Requests that were refused at a limit of a user or of a prefix, by limit
+    /// Requests rejected by a user limit or a prefix quota, by limit
     pub(crate) LIMITS_REFUSALS_TOTAL = describe_counter "caucus_limits_refusals_total" in Count by "limit";
-    /// Keys below a prefix that has a quota, as this node counted them last
+    /// Keys under a prefix with a quota, as last counted by this node
     pub(crate) LIMITS_QUOTA_KEYS = describe_gauge "caucus_limits_quota_keys" in Count by "prefix";
-    /// Bytes of keys and values below a prefix that has a quota, as this node counted them last
+    /// Bytes of keys and values under a prefix with a quota, as last counted by this node
     pub(crate) LIMITS_QUOTA_BYTES = describe_gauge "caucus_limits_quota_bytes" in Bytes by "prefix";
 }
 
-/// Something that a user or a prefix can have too much of.
+/// A resource that a user limit or a prefix quota restricts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Limit {
     Requests,
@@ -33,12 +33,12 @@ impl Limit {
     }
 }
 
-/// Refusals at a limit.
+/// Returns the counter of requests rejected by `limit`.
 pub(crate) fn refused_at(limit: Limit) -> Counter {
     counter!(LIMITS_REFUSALS_TOTAL, "limit" => limit.name())
 }
 
-/// Shows what there is below a prefix.
+/// Updates the usage gauges of a prefix.
 pub(crate) fn show_used(prefix: &[u8], keys: u64, bytes: u64) {
     let prefix = String::from_utf8_lossy(prefix).into_owned();
     gauge!(LIMITS_QUOTA_KEYS, "prefix" => prefix.clone()).set(keys as f64);

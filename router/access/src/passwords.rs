@@ -1,4 +1,4 @@
-//! Passwords: hashed on threads of their own, as that takes long by design.
+//! Password hashing. It is slow by design, so it runs on blocking threads.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -10,20 +10,20 @@ use caucus_accounts::Accounts;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
-/// Passwords that are being hashed at the same time: each takes a core, and 19 MiB, for some tens of milliseconds.
+/// The maximum number of concurrent hashes. Each uses one core and 19 MiB for tens of milliseconds.
 const AT_ONCE: usize = 2;
-/// More than these don't wait for that.
+/// The maximum number of running and queued hashes. Further requests are rejected.
 const WAITING_MAX: usize = 256;
-/// Passwords that were right lately.
+/// The capacity of the cache of verified passwords.
 const REMEMBERED_MAX: usize = 10_000;
-/// The longest password.
+/// The maximum password length.
 pub(crate) const PASSWORD_BYTES_MAX: usize = 1024;
 
-/// A hash that no password has, for users that there aren't: they take as long as others.
+/// A hash that matches no password. Unknown users are checked against it, so they take as long as existing ones.
 const NOBODY: &str =
     "$argon2id$v=19$m=19456,t=2,p=1$bm9ib2R5bm9ib2R5$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 
-/// Too many people sign in.
+/// Too many password hashes are pending.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Crowded;
 
@@ -31,8 +31,8 @@ pub(crate) struct Crowded;
 pub(crate) struct Passwords {
     turns: Arc<Semaphore>,
     waiting: Arc<Semaphore>,
-    /// Signed with the cluster's secret, with the version at which the user got it: programs that send a password with each
-    /// request don't wait for its hash each time.
+    /// Verified passwords, as an HMAC under the cluster's secret, with their password version. The cache saves a hash
+    /// per request for clients that always send a password.
     right: Mutex<HashMap<[u8; 32], u64>>,
 }
 
@@ -47,19 +47,20 @@ impl Default for Passwords {
 }
 
 impl Passwords {
-    /// The hash that is kept of a password.
+    /// Hashes a password for storage.
     pub(crate) async fn hash(&self, password: String) -> Result<String, Crowded> {
         self.compute(move || {
             let mut salt = [0; 16];
-            rand::fill(&mut salt).expect("the system gives random bytes");
-            let salt = SaltString::encode_b64(&salt).expect("it is as long as salts are");
+            rand::fill(&mut salt).expect("failed to get random bytes from the operating system");
+            let salt = SaltString::encode_b64(&salt).expect("the salt has a valid length");
             let hash = Argon2::default().hash_password(password.as_bytes(), &salt);
-            hash.expect("the parameters are the library's").to_string()
+            hash.expect("the default Argon2 parameters are valid")
+                .to_string()
         })
         .await
     }
 
-    /// Whether a password is that of a user; the version at which the user got it.
+    /// Verifies a user's password. Returns the password version, or `None` if the user or the password is wrong.
     pub(crate) async fn check(
         &self,
         accounts: &Accounts,
@@ -101,7 +102,7 @@ impl Passwords {
         let turn = self.turns.clone().acquire_owned();
         let turn = turn.await.map_err(|_| Crowded)?;
         let done = spawn_blocking(move || {
-            // Kept until the work is done, also if nobody waits for it any more.
+            // Hold the permit until the work finishes, even if the caller is cancelled.
             let _turn = turn;
             work()
         });
@@ -109,7 +110,7 @@ impl Passwords {
     }
 
     fn right(&self) -> std::sync::MutexGuard<'_, HashMap<[u8; 32], u64>> {
-        self.right.lock().expect("no panic under this lock")
+        self.right.lock().expect("the mutex is not poisoned")
     }
 }
 
@@ -132,22 +133,26 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_the_right_password_of_the_right_user_is_right() {
+    async fn only_the_correct_user_and_password_are_accepted() {
         let passwords = Passwords::default();
         let password = passwords
             .hash("pass word".to_owned())
             .await
-            .expect("nobody waits");
+            .expect("the hash queue is empty");
         let mut accounts = Accounts::default();
         let name = "a".to_owned();
         let user = NewUser { name, password };
-        accounts.apply(Change::AddUser(user)).expect("it is new");
+        accounts
+            .apply(Change::AddUser(user))
+            .expect("the user is new");
         let bare = NewUser {
             name: "b".to_owned(),
             ..NewUser::default()
         };
-        accounts.apply(Change::AddUser(bare)).expect("it is new");
-        // Twice: the second time it is remembered.
+        accounts
+            .apply(Change::AddUser(bare))
+            .expect("the user is new");
+        // The second iteration hits the cache.
         for _ in 0..2 {
             let check = |name, password| passwords.check(&accounts, name, password);
             assert_eq!(check("a", "pass word").await, Ok(Some(1)));

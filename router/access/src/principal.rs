@@ -48,7 +48,7 @@ impl Principal {
         }
     }
 
-    /// Whether the principal may perform an action; `None`: the accounts are not loaded yet.
+    /// Checks whether the principal may perform an action. Returns `None` if the accounts are not loaded yet.
     pub(super) fn judge(
         &self,
         known: Option<&Known>,

@@ -1,7 +1,8 @@
-//! Shared progress of watches that say how far they are though nothing happens: else thousands of them would each
-//! ask the oracle, and each the leaders of its groups.
+//! A shared revision for the progress notifications of idle watches. Without it, thousands of watches would each query
+//! the oracle and the leaders of their groups.
 //!
-//! All that ask within a short time get the same revision. The first brings its groups there; the others find them there.
+//! All requests within a short window get the same revision. The first watch advances its groups to that revision, and
+//! the others find them already there.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -14,31 +15,30 @@ use tokio::time::Instant;
 
 use crate::Frontend;
 
-/// Of the time between two marks, this part may be between watches that share a revision, and between the first and
-/// the last of many that began together.
+/// The revision is cached, and timers are jittered, by up to `1 / SHARE` of the progress interval.
 const SHARE: u32 = 10;
-/// Places over which those are spread.
+/// The number of jitter slots.
 const PLACES: u32 = 16;
 
-/// The shared progress.
+/// The cached progress revision and the jitter counter.
 #[derive(Default)]
 pub(crate) struct Quiet {
     latest: Mutex<Option<(Instant, Revision)>>,
     streams: AtomicU32,
 }
 
-/// A question for a revision that marks can say, beside everything else that its watches do: without an oracle there is
-/// nothing to say, and all else goes on.
+/// A pending oracle request for a progress revision. It never blocks events: an unavailable oracle only suppresses
+/// progress notifications.
 #[derive(Default)]
 pub struct Lately(Option<BoxFuture<'static, Option<Revision>>>);
 
 impl Lately {
-    /// Whether there is no answer yet.
+    /// Whether a request is in flight.
     pub fn is_asked(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Asks, once: a question that is under way is enough. `every`: how often marks are told.
+    /// Starts a request unless one is in flight. `every` is the progress interval.
     pub fn ask(&mut self, router: &Frontend, every: Duration) {
         if self.0.is_none() {
             let router = router.clone();
@@ -48,7 +48,7 @@ impl Lately {
         }
     }
 
-    /// Waits for the answer; for ever, while nothing is asked. `None`: there is none.
+    /// Waits for the revision, or forever if no request is in flight. Returns `None` if the request failed.
     pub async fn answer(&mut self) -> Option<Revision> {
         let Some(asked) = &mut self.0 else {
             return std::future::pending().await;
@@ -60,7 +60,7 @@ impl Lately {
 }
 
 impl Frontend {
-    /// The last revision granted, or one that was it a little earlier.
+    /// Returns the latest granted revision, possibly from a short-lived cache.
     async fn granted_lately(&self, every: Duration) -> Result<Revision, Error> {
         let quiet = &self.shared.quiet;
         let now = Instant::now();
@@ -72,15 +72,15 @@ impl Frontend {
         }
         let revision = self.granted(now + self.options().timeout).await?;
         let mut latest = quiet.latest();
-        // Others may have asked meanwhile.
+        // A concurrent request may have cached a newer revision.
         if latest.is_none_or(|(at, _)| at < now) {
             *latest = Some((now, revision));
         }
         Ok(revision)
     }
 
-    /// The time between two marks of a new stream: up to a tenth more than `every`, so that streams which began together
-    /// don't go on together.
+    /// Returns the progress interval for a new stream: `every` plus up to 10% jitter, so that streams that started
+    /// together do not stay synchronized.
     pub fn spread(&self, every: Duration) -> Duration {
         let streams = &self.shared.quiet.streams;
         let place = streams.fetch_add(1, Ordering::Relaxed) % PLACES;
@@ -90,6 +90,6 @@ impl Frontend {
 
 impl Quiet {
     fn latest(&self) -> std::sync::MutexGuard<'_, Option<(Instant, Revision)>> {
-        self.latest.lock().expect("no panic under this lock")
+        self.latest.lock().expect("the mutex is not poisoned")
     }
 }

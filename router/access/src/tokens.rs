@@ -1,4 +1,4 @@
-//! Tokens: who somebody is, until when, and a signature. No node keeps them, and all know them.
+//! Stateless tokens: a user name, an expiry and a signature. No node stores them, and every node can verify them.
 
 use aws_lc_rs::hmac;
 use base64::Engine as _;
@@ -8,12 +8,12 @@ use caucus_router::Denial;
 
 use super::Principal;
 
-/// A token is good for so many seconds. Clients of etcd may ask for one at their start and never again.
+/// The token lifetime in seconds. It is long because etcd clients may authenticate only once, at startup.
 pub(crate) const LIFETIME_S: u64 = 30 * 24 * 3600;
 const NUMBERS: usize = 16;
 const SIGNATURE: usize = 32;
 
-/// A token for a user whose password was right, and when it ends; `None`: there is no such user.
+/// Issues a token for an authenticated user and returns it with its expiry. Returns `None` if the user does not exist.
 pub(super) fn issue(accounts: &Accounts, user: &str, now_s: u64) -> Option<(String, u64)> {
     let since = accounts.user(user)?.since;
     let until = now_s + LIFETIME_S;
@@ -26,7 +26,7 @@ pub(super) fn issue(accounts: &Accounts, user: &str, now_s: u64) -> Option<(Stri
     Some((BASE64_URL_SAFE_NO_PAD.encode(token), until))
 }
 
-/// Whom a token names.
+/// Verifies a token and returns its principal.
 pub(super) fn read(accounts: &Accounts, token: &str, now_s: u64) -> Principal {
     known(accounts, token, now_s).unwrap_or(Principal::Anonymous(Denial::BadToken))
 }
@@ -67,15 +67,15 @@ mod tests {
             Change::GrantRole(role),
             Change::TurnOn(secret.into()),
         ] {
-            accounts.apply(change).expect("it is in order");
+            accounts.apply(change).expect("the change is valid");
         }
         accounts
     }
 
     #[test]
-    fn a_token_is_good_for_its_time_and_its_cluster_and_no_other() {
+    fn expired_foreign_and_modified_tokens_are_rejected() {
         let (here, elsewhere) = (accounts("a"), accounts("b"));
-        let (token, until) = issue(&here, ROOT, 1000).expect("there is one");
+        let (token, until) = issue(&here, ROOT, 1000).expect("the user exists");
         let user = Principal::User {
             name: ROOT.into(),
             since: Some(1),

@@ -1,4 +1,4 @@
-//! Watches of a visitor: they end when the right to them does.
+//! A principal's watches, which end when their read permission is revoked.
 
 use std::collections::HashMap;
 
@@ -13,11 +13,11 @@ use super::Asks;
 use super::limits::Ticket;
 use crate::Frontend;
 
-/// As those of the router.
+/// The router's watches, with permission checks.
 pub struct Watches {
     router: Frontend,
     watches: caucus_router::watch::Watches,
-    /// What each of them sees, and the version of the accounts by which it may.
+    /// The key range of each watch, and the accounts version that authorized it.
     seen: HashMap<u64, Seen>,
 }
 
@@ -38,7 +38,7 @@ impl Seen {
 }
 
 impl Frontend {
-    /// No watches yet.
+    /// Returns an empty set of watches.
     pub fn watches(&self) -> Watches {
         Watches {
             router: self.clone(),
@@ -85,8 +85,8 @@ impl Watches {
         self.watches.reach(watch, revision);
     }
 
-    /// The next that any of them tells. Nothing is told any more as soon as this node knows that the right is gone. Can be
-    /// cancelled without loss.
+    /// Returns the next message of any watch. A watch delivers no more events once this node learns that its permission
+    /// was revoked. Cancel safe.
     pub async fn next(&mut self) -> WatchMessage {
         let mut message = self.watches.next().await;
         if let WatchUpdate::Events { .. } = &message.update

@@ -1,8 +1,8 @@
-//! The files of the console, by name.
+//! The console's embedded files.
 
-/// A file as it is served.
+/// An embedded file.
 pub(super) struct Asset {
-    /// Behind `/console/`.
+    /// The path after `/console/`.
     pub(super) name: &'static str,
     pub(super) content_type: &'static str,
     pub(super) bytes: &'static [u8],
@@ -12,7 +12,7 @@ const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 macro_rules! assets {
     ($($name:literal $file:literal $content_type:expr,)*) => {
-        /// All of them.
+        /// All embedded files.
         pub(super) static ASSETS: &[Asset] = &[$(Asset {
             name: $name,
             content_type: $content_type,

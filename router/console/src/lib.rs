@@ -1,11 +1,11 @@
-//! The web console: files that are compiled in. They use the public API and nothing else, so there is no code for them
-//! here but what serves them.
+//! The web console: static files embedded in the binary. The console uses only the public API, so this module only
+//! serves the files.
 //!
 //! | route | |
 //! |---|---|
-//! | `GET /console` | the page |
-//! | `GET /console/{file}` | what it is made of |
-//! | `GET /` | leads there, for whoever wants HTML |
+//! | `GET /console` | the HTML page |
+//! | `GET /console/{file}` | its assets |
+//! | `GET /` | redirects clients that accept HTML to the console |
 
 mod assets;
 
@@ -23,7 +23,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use self::assets::{ASSETS, Asset};
 
 const PATH: &str = "/console";
-/// Scripts and styles come from here, and texts can't become either: a key or a value can do nothing.
+/// The content security policy. It allows only same-origin scripts and styles, so keys and values cannot inject code.
 const POLICY: &str = "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
                       object-src 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
@@ -35,14 +35,14 @@ pub fn is_asked_for(parts: &Parts) -> bool {
     }
 }
 
-/// Programs that ask for anything (`*/*`) don't mean a page.
+/// Whether the client accepts HTML explicitly. `*/*` does not count.
 fn wants_html(headers: &HeaderMap) -> bool {
     let accepted = headers.get_all(ACCEPT).iter();
     let mut accepted = accepted.filter_map(|accepted| accepted.to_str().ok());
     accepted.any(|accepted| accepted.to_ascii_lowercase().contains("text/html"))
 }
 
-/// The file that a path names; the page itself has no name.
+/// Returns the asset name in a path. The index page has an empty name.
 fn name(path: &str) -> Option<&str> {
     let rest = path.strip_prefix(PATH)?;
     match rest {
@@ -51,7 +51,7 @@ fn name(path: &str) -> Option<&str> {
     }
 }
 
-/// Answers with a file, or the way to the first one.
+/// Serves an asset, or redirects to the index page.
 pub fn answer(parts: &Parts) -> Result<Answer, Problem> {
     if parts.method != Method::GET && parts.method != Method::HEAD {
         return Err(Problem::method_not_allowed("GET, HEAD"));
@@ -64,8 +64,7 @@ pub fn answer(parts: &Parts) -> Result<Answer, Problem> {
         return Ok(answer);
     };
     let found = ASSETS.iter().find(|asset| asset.name == name);
-    let asset =
-        found.ok_or_else(|| Problem::new(Code::NotFound, "the console has no such file"))?;
+    let asset = found.ok_or_else(|| Problem::new(Code::NotFound, "console file not found"))?;
     Ok(file(asset, &parts.headers))
 }
 
@@ -84,7 +83,7 @@ fn file(asset: &Asset, asked: &HeaderMap) -> Answer {
     };
     let headers = answer.headers_mut();
     for (name, value) in [
-        // Another release has other files under the same names, so they are asked for each time.
+        // File names stay the same across releases, so clients must always revalidate.
         (CACHE_CONTROL, "no-cache"),
         (CONTENT_SECURITY_POLICY, POLICY),
         (REFERRER_POLICY, "no-referrer"),
@@ -92,14 +91,14 @@ fn file(asset: &Asset, asked: &HeaderMap) -> Answer {
     ] {
         headers.insert(name, HeaderValue::from_static(value));
     }
-    // Digits and quotes always make a header value.
+    // Digits and quotes are always a valid header value.
     if let Ok(tag) = HeaderValue::try_from(tag) {
         headers.insert(ETAG, tag);
     }
     answer
 }
 
-/// Whether a client has the file already.
+/// Whether the client's `If-None-Match` header matches `tag`.
 fn has(asked: &HeaderMap, tag: &str) -> bool {
     let known = asked.get_all(IF_NONE_MATCH).iter();
     let mut known = known.filter_map(|known| known.to_str().ok());
@@ -115,7 +114,7 @@ mod tests {
 
     use super::*;
 
-    /// All that browsers load before the first page is drawn, and after it.
+    /// The size budget for all console assets.
     const BYTES_MAX: usize = 300 << 10;
 
     fn parts(method: Method, path: &str, headers: &[(&str, &str)]) -> Parts {
@@ -127,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn browsers_are_led_to_the_console_and_nobody_else() {
+    fn only_browsers_are_redirected_to_the_console() {
         for (path, accept, expected) in [
             ("/", "text/html,application/xhtml+xml,*/*;q=0.8", true),
             ("/", "*/*", false),
@@ -147,22 +146,22 @@ mod tests {
     }
 
     #[test]
-    fn files_are_served_once() {
+    fn assets_are_served_and_revalidated_by_etag() {
         for asset in ASSETS {
             let path = format!("{PATH}/{}", asset.name);
-            let first = answer(&parts(Method::GET, &path, &[])).expect("it is there");
+            let first = answer(&parts(Method::GET, &path, &[])).expect("the asset exists");
             assert_eq!(first.status(), StatusCode::OK, "{path}");
             assert_eq!(first.headers()[X_CONTENT_TYPE_OPTIONS], "nosniff");
             assert_eq!(first.headers()[CONTENT_SECURITY_POLICY], POLICY);
             let tag = first.headers()[ETAG].to_str().expect("text");
             let asked = [("if-none-match", tag)];
-            let again = answer(&parts(Method::GET, &path, &asked)).expect("it is there");
+            let again = answer(&parts(Method::GET, &path, &asked)).expect("the asset exists");
             assert_eq!(again.status(), StatusCode::NOT_MODIFIED, "{path}");
         }
     }
 
     #[test]
-    fn other_files_and_methods_are_refused() {
+    fn unknown_files_and_methods_are_rejected() {
         for path in [
             "/console/none.js",
             "/console/../lib.rs",
@@ -176,14 +175,16 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_forgotten() {
+    fn every_asset_file_is_embedded() {
         let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/src/assets");
-        let files = std::fs::read_dir(folder).expect("the assets").count();
+        let files = std::fs::read_dir(folder)
+            .expect("failed to read the assets directory")
+            .count();
         assert_eq!(files, ASSETS.len());
     }
 
     #[test]
-    fn the_console_is_small() {
+    fn the_console_fits_its_size_budget() {
         let bytes: usize = ASSETS.iter().map(|asset| asset.bytes.len()).sum();
         assert!(bytes <= BYTES_MAX, "{bytes} bytes");
     }

@@ -1,8 +1,9 @@
-//! Readings that several clients ask for at the same time.
+//! Coalesces identical concurrent reads.
 //!
-//! When a service begins anew or a node is lost, all who watch the same keys list them at once. One reading is under way
-//! for them at a time; who comes meanwhile waits for the next, which begins after all of them have come. So each gets an
-//! answer that is as new as one of its own, and a hundred cost little more than two.
+//! When a service restarts or a node fails, all clients that watch the same keys list them at once. Only one read per
+//! distinct request is in flight at a time. Requests that arrive during a read share the next one, which starts after
+//! all of them have arrived. Each response is therefore as fresh as that of a separate read, and a hundred requests
+//! cost little more than two.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -14,18 +15,18 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-/// Nobody waits for a reading that takes longer: what holds it up needn't hold up others.
+/// New requests do not wait for a read that has run longer than this, so that a stalled read does not block them.
 const JOINED_MAX: Duration = Duration::from_secs(1);
 
-/// A reading, which can be begun again and again.
+/// A read that can be started repeatedly.
 type Reading<A> = Arc<dyn Fn() -> BoxFuture<'static, A> + Send + Sync>;
 
-/// The readings under way, by what they read.
+/// The in-flight reads, by encoded request.
 pub(super) struct Alike<A>(Mutex<HashMap<Bytes, UnderWay<A>>>);
 
 struct UnderWay<A> {
     begun: Instant,
-    /// For the next.
+    /// The requests that wait for the next read.
     waiting: Vec<Waiting<A>>,
 }
 
@@ -35,13 +36,13 @@ struct Waiting<A> {
     told: oneshot::Sender<A>,
 }
 
-/// The part of one who asks.
+/// The role of a request in coalescing.
 enum Part<A> {
-    /// It reads, and others may wait.
+    /// The request performs the read, and others may queue behind it.
     First,
-    /// It is told.
+    /// The request receives the result of a shared read.
     Told(oneshot::Receiver<A>),
-    /// It reads for itself.
+    /// The request performs its own read, without coalescing.
     Alone,
 }
 
@@ -52,7 +53,8 @@ impl<A> Default for Alike<A> {
 }
 
 impl<A: Clone + Send + 'static> Alike<A> {
-    /// Reads what `question` names, alone or with others; `None`: there was no answer by `until`.
+    /// Performs the read identified by `question`, shared with identical requests where possible. Returns `None` if no
+    /// shared result arrives by `until`.
     pub(super) async fn read(
         self: &Arc<Self>,
         question: Bytes,
@@ -69,7 +71,7 @@ impl<A: Clone + Send + 'static> Alike<A> {
             }
             Part::Told(answer) => match timeout_at(until, answer).await {
                 Ok(Ok(answer)) => Some(answer),
-                // Nobody reads any more: the node is stopping.
+                // The shared read was dropped because the node is shutting down.
                 Ok(Err(_)) => Some(reading().await),
                 Err(_) => None,
             },
@@ -99,7 +101,7 @@ impl<A: Clone + Send + 'static> Alike<A> {
         Part::Told(answer)
     }
 
-    /// Ends a reading; gives those who wait for the next, if there are any.
+    /// Finishes a read and returns the requests that wait for the next one.
     fn next(&self, question: &Bytes) -> Vec<Waiting<A>> {
         let mut under_way = self.lock();
         let Some(known) = under_way.get_mut(question) else {
@@ -115,11 +117,11 @@ impl<A: Clone + Send + 'static> Alike<A> {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Bytes, UnderWay<A>>> {
-        self.0.lock().expect("no panic under this lock")
+        self.0.lock().expect("the mutex is not poisoned")
     }
 }
 
-/// A reading under way, for as long as it lives: also one that is given up lets the next begin.
+/// A guard for an in-flight read. Dropping it starts the next read, even if this one was cancelled.
 struct Turn<A: Clone + Send + 'static> {
     alike: Arc<Alike<A>>,
     question: Bytes,
@@ -137,19 +139,19 @@ impl<A: Clone + Send + 'static> Drop for Turn<A> {
         };
         match Handle::try_current() {
             Ok(runtime) => _ = runtime.spawn(read_for(turn, waiting)),
-            // The runtime is gone, and so are they.
+            // The runtime has shut down, and the waiters with it.
             Err(_) => std::mem::forget(turn),
         }
     }
 }
 
-/// Boxed, as its type would contain itself.
+/// Performs one read for the waiters. The future is boxed because its type is recursive.
 fn read_for<A: Clone + Send + 'static>(
     turn: Turn<A>,
     waiting: Vec<Waiting<A>>,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        // The one with the most time: what ends in time for it alone is too late for the others anyway.
+        // Use the read with the latest deadline. If that one times out, all other deadlines have passed too.
         let patient = waiting.iter().max_by_key(|waits| waits.until);
         let Some(reading) = patient.map(|waits| waits.reading.clone()) else {
             return;
@@ -157,7 +159,7 @@ fn read_for<A: Clone + Send + 'static>(
         let answer = reading().await;
         drop(turn);
         for waits in waiting {
-            // Who is gone has given up.
+            // The waiter may have been cancelled.
             let _ = waits.told.send(answer.clone());
         }
     })
@@ -172,7 +174,7 @@ mod tests {
 
     use super::*;
 
-    /// Readings that say how many began, and end when they are let.
+    /// A source of reads that return their sequence number and finish when the test permits.
     struct Source {
         alike: Arc<Alike<u32>>,
         begun: Arc<AtomicU32>,
@@ -194,7 +196,10 @@ mod tests {
                 let (begun, ends) = (begun.clone(), ends.clone());
                 Box::pin(async move {
                     let number = begun.fetch_add(1, Ordering::SeqCst) + 1;
-                    ends.acquire().await.expect("it isn't closed").forget();
+                    ends.acquire()
+                        .await
+                        .expect("the semaphore is open")
+                        .forget();
                     number
                 })
             });
@@ -202,7 +207,7 @@ mod tests {
             tokio::spawn(async move { alike.read(question.into(), until, reading).await })
         }
 
-        /// Lets everybody go on until nobody can.
+        /// Yields until all tasks are blocked.
         async fn settle(&self) {
             for _ in 0..20 {
                 tokio::task::yield_now().await;
@@ -215,25 +220,29 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_comes_during_a_reading_shares_the_next() {
+    async fn requests_during_a_read_share_the_next_read() {
         let source = Source::new();
         let first = source.ask("a");
         source.settle().await;
         let others: Vec<_> = (0..5).map(|_| source.ask("a")).collect();
         let other = source.ask("b");
         source.settle().await;
-        assert_eq!(source.begun(), 2, "the first, and that of something else");
+        assert_eq!(source.begun(), 2, "one read per distinct request");
         source.ends.add_permits(3);
         assert_eq!(first.await.unwrap(), Some(1));
         assert_eq!(other.await.unwrap(), Some(2));
         for shared in others {
-            assert_eq!(shared.await.unwrap(), Some(3), "it began after they came");
+            assert_eq!(
+                shared.await.unwrap(),
+                Some(3),
+                "the shared read started after its requests arrived"
+            );
         }
-        assert!(source.alike.lock().is_empty(), "nothing is kept");
+        assert!(source.alike.lock().is_empty(), "no state remains");
     }
 
     #[tokio::test]
-    async fn a_reading_that_is_given_up_lets_the_next_begin() {
+    async fn cancelled_read_starts_the_next_read() {
         let source = Source::new();
         let first = source.ask("a");
         source.settle().await;
@@ -248,7 +257,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_waits_for_one_that_hangs() {
+    async fn stalled_read_does_not_block_new_requests() {
         let source = Source::new();
         let hangs = source.ask("a");
         source.settle().await;

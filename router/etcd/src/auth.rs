@@ -31,7 +31,7 @@ impl Etcd {
         Ok(self.auth_header())
     }
 
-    /// Users and roles, for those who may see them.
+    /// Returns users and roles, if the caller is authorized to see them.
     async fn known(&self, about: About<'_>, deadline: Instant) -> Result<Arc<Known>, Status> {
         self.router.accounts(about, deadline).await.map_err(refused)
     }
@@ -47,7 +47,7 @@ impl Etcd {
     }
 }
 
-/// In etcd's words.
+/// Converts a failed accounts change to etcd's error.
 fn unchanged(why: Unchanged) -> Status {
     let refusal = match why {
         Unchanged::Refused(refusal) => refusal,
@@ -70,7 +70,8 @@ fn unchanged(why: Unchanged) -> Status {
     }
 }
 
-/// Each call: its message, its answer, and what is done, given the deadline.
+/// Implements the Auth service from a table of request type, response type and handler. Each handler receives the
+/// deadline.
 macro_rules! answers {
     ($($method:ident($request:ident) -> $response:ident: $answer:expr;)+) => {
         #[tonic::async_trait]
@@ -100,7 +101,7 @@ answers! {
     auth_status(AuthStatusRequest) -> AuthStatusResponse: |etcd, _, deadline| Box::pin(async move {
         let known = etcd.router.newest_accounts(deadline).await.map_err(refused)?;
         let accounts = known.accounts();
-        // etcd's begins at 1.
+        // etcd's auth revision starts at 1.
         let (header, auth_revision) = (etcd.auth_header(), accounts.version() + 1);
         Ok(pb::AuthStatusResponse { header, enabled: accounts.is_on(), auth_revision })
     });
@@ -222,7 +223,7 @@ fn told(permission: &Permission) -> pb::Permission {
     }
 }
 
-/// As etcd says it of `root`.
+/// Returns the permission that etcd reports for the `root` role.
 fn everything() -> pb::Permission {
     pb::Permission {
         perm_type: pb::permission::Type::Readwrite.into(),

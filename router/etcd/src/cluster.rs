@@ -1,5 +1,5 @@
-//! The Cluster service: who the members are. A node joins by itself, so nobody adds one here; who removes one waits until
-//! others have what it had.
+//! The Cluster service. Nodes join by themselves, so `MemberAdd` is unsupported. `MemberRemove` waits until the
+//! member's replicas have moved to other nodes.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use super::reply::refused;
 use super::{Answer, Etcd, unimplemented};
 use crate::metrics::EtcdCall;
 
-/// Between two looks at a node that loses its replicas.
+/// The polling interval while a node is draining.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 #[tonic::async_trait]
@@ -32,7 +32,7 @@ impl Cluster for Etcd {
     async fn member_list(&self, request: Request<MemberListRequest>) -> Answer<MemberListResponse> {
         let deadline = self.deadline(request.metadata());
         let work = async {
-            // As in etcd, who doesn't need the latest is answered from what the node knows, leader or not.
+            // As in etcd, a non-linearizable request is served from local state, even without a leader.
             let revision = match request.get_ref().linearizable {
                 true => self.router.granted(deadline).await.map_err(refused)?,
                 false => self.router.highest(),
@@ -53,7 +53,7 @@ impl Cluster for Etcd {
         }
         self.check_new_urls(urls, None)?;
         Err(unimplemented(
-            "adding a member (`caucus join` starts a node, which adds itself)",
+            "adding a member (run `caucus join` on the new node instead)",
         ))
     }
 
@@ -66,7 +66,7 @@ impl Cluster for Etcd {
         let id = request.get_ref().id;
         let node = self.member(id)?.id as u32;
         self.remove(node, deadline).await?;
-        // This node may not have heard of it yet.
+        // This node's map may not reflect the removal yet.
         let members = self.members().into_iter().filter(|member| member.id != id);
         Ok(Response::new(MemberRemoveResponse {
             header: Some(self.header(self.router.highest())),
@@ -84,7 +84,7 @@ impl Cluster for Etcd {
         self.check_new_urls(&request.peer_ur_ls, Some(request.id))?;
         if member.peer_ur_ls != request.peer_ur_ls {
             return Err(unimplemented(
-                "giving a member other addresses (it has those of its configuration)",
+                "changing a member's addresses (set them in its configuration instead)",
             ));
         }
         Ok(Response::new(MemberUpdateResponse {
@@ -93,7 +93,7 @@ impl Cluster for Etcd {
         }))
     }
 
-    /// Every member that is told of has a vote.
+    /// Always fails, because no member is reported as a learner.
     async fn member_promote(
         &self,
         request: Request<MemberPromoteRequest>,
@@ -105,7 +105,7 @@ impl Cluster for Etcd {
 }
 
 impl Etcd {
-    /// The nodes, as the newest map has them.
+    /// Returns the nodes in the latest map as etcd members.
     pub(super) fn members(&self) -> Vec<Member> {
         let map = self.router.map();
         let nodes = map.as_ref().map_or(&[][..], |map| map.nodes());
@@ -127,8 +127,8 @@ impl Etcd {
         members.collect()
     }
 
-    /// Removes a node. etcd's members have nothing that would have to go elsewhere first; who has no time for that is told
-    /// to ask again.
+    /// Drains and removes a node. Unlike an etcd member, a node has replicas that must move first. If the deadline
+    /// expires before then, the client gets a retryable error.
     async fn remove(&self, node: u32, deadline: Instant) -> Result<(), Status> {
         let mut is_draining = false;
         loop {
@@ -147,7 +147,7 @@ impl Etcd {
             }
             if Instant::now() + LOOK_EVERY >= deadline {
                 return Err(Status::unavailable(
-                    "caucus: the member is leaving, and has replicas yet: ask again later",
+                    "caucus: the member is draining and still has replicas: retry later",
                 ));
             }
             sleep(LOOK_EVERY).await;
@@ -168,7 +168,7 @@ impl Etcd {
         self.operate(Operation::Node(change), deadline).await
     }
 
-    /// Has the placement group do something that it may refuse.
+    /// Sends an operation to the placement group, which may reject it.
     pub(super) async fn operate(
         &self,
         operation: Operation,
@@ -178,7 +178,7 @@ impl Etcd {
         self.router.allow(asks, deadline).await.map_err(refused)?;
         let operated = self.router.operate(operation, deadline).await;
         operated.map_err(|error| match error {
-            // An older release leads it.
+            // The placement leader runs an older release.
             PlacementError::Invalid(_) => Refusal::NotCapable.into(),
             _ => Refusal::Timeout.into(),
         })
@@ -190,7 +190,7 @@ impl Etcd {
         member.ok_or_else(|| Refusal::MemberNotFound.into())
     }
 
-    /// No two members have an address in common.
+    /// Checks that no other member has one of these peer URLs.
     fn check_new_urls(&self, urls: &[String], of: Option<u64>) -> Result<(), Status> {
         let members = self.members().into_iter();
         let others = members.filter(|member| Some(member.id) != of);
@@ -204,7 +204,7 @@ impl Etcd {
     }
 }
 
-/// The refusal of a change in etcd's words, as far as it has some.
+/// Converts a rejected node change to etcd's error, if there is an equivalent.
 fn refused_change(operated: &Operated) -> Status {
     match &*operated.refusal {
         "too_few_nodes" => Refusal::MemberNotEnoughStarted.into(),
@@ -214,7 +214,7 @@ fn refused_change(operated: &Operated) -> Status {
     }
 }
 
-/// As etcd takes them: `http://host:port` or `https://host:port`.
+/// Whether etcd accepts the peer URL: `http://host:port` or `https://host:port`.
 fn is_peer_url(url: &str) -> bool {
     let Ok(url) = url.parse::<Uri>() else {
         return false;

@@ -1,4 +1,4 @@
-//! The Election service: `etcdctl elect`, and clients without a recipe of their own.
+//! The Election service, used by `etcdctl elect` and by clients without their own election recipe.
 
 use std::pin::Pin;
 
@@ -63,7 +63,7 @@ impl Election for Etcd {
                     () = this.shutdown.cancelled() => return None,
                 };
                 match told {
-                    // etcd, too, says nothing while nobody leads.
+                    // Like etcd, send nothing while there is no leader.
                     Ok((_, None)) => {}
                     Ok((revision, Some(leader))) => {
                         let response = LeaderResponse {
@@ -97,7 +97,7 @@ impl Etcd {
         let entered = self.enter(&queue, request.lease, put, deadline).await?;
         let (mut attempt, seen) = entered;
         if attempt.value != request.value {
-            // It was a candidate already, with something else to proclaim.
+            // The client was already a candidate, with a different value.
             let steps = TxnBuilder::new()
                 .if_created(&attempt.key, attempt.created)
                 .put_under_same_lease(&attempt.key, put_of(request.value));
@@ -176,7 +176,7 @@ impl Etcd {
         check::resign(&request).map_err(Refusal::relayed)?;
         self.learn_term(deadline).await?;
         let leader = request.leader.unwrap_or_default();
-        // From what one isn't, one can always resign.
+        // Resigning without being the leader is not an error.
         let created = created(&leader).unwrap_or(u64::MAX);
         let steps = TxnBuilder::new().if_created(&leader.key, created);
         let done = self
@@ -200,7 +200,8 @@ fn put_of(value: Bytes) -> Put {
     }
 }
 
-/// No key was created at 0: that would mean that there is none.
+/// Returns the leader key's creation revision. Zero is rejected, because a comparison with zero would match a missing
+/// key.
 fn created(leader: &LeaderKey) -> Result<u64, Status> {
     let created = u64::try_from(leader.rev).ok().filter(|rev| *rev > 0);
     created.ok_or_else(|| Refusal::ElectionNotLeader.relayed())

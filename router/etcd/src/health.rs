@@ -1,5 +1,5 @@
-//! The service that load balancers, kubelets and `grpc_health_probe` ask, whatever a server is for. As in etcd it
-//! tells of the server, not of the store: that serves until the node is about to end.
+//! The standard gRPC health service, used by load balancers, kubelets and `grpc_health_probe`. As in etcd, it reports
+//! on the server and not on the store: the status is `SERVING` until the node begins to shut down.
 
 use std::pin::Pin;
 
@@ -14,7 +14,7 @@ use super::Answer;
 
 type Told = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
 
-/// Serves until it is cancelled.
+/// The health service, which reports `SERVING` until the token is cancelled.
 pub(super) struct Serving(pub(super) CancellationToken);
 
 fn told(status: ServingStatus) -> HealthCheckResponse {
@@ -24,7 +24,7 @@ fn told(status: ServingStatus) -> HealthCheckResponse {
 }
 
 impl Serving {
-    /// The server as a whole has the empty name, and there is no other.
+    /// Returns the current status. The only known service is the empty name, which denotes the whole server.
     fn now(&self, service: &str) -> ServingStatus {
         match (service, self.0.is_cancelled()) {
             ("", false) => ServingStatus::Serving,
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_end_is_told() {
+    async fn shutdown_is_reported_as_not_serving() {
         let ends = CancellationToken::new();
         let serving = Serving(ends.clone());
         let now = serving.check(about("")).await.unwrap().into_inner();

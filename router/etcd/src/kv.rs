@@ -1,4 +1,4 @@
-//! The KV service. What few calls wait for is boxed: all others would make room for it.
+//! The KV service. Rare paths are boxed to keep the common futures small.
 
 use std::pin::pin;
 
@@ -29,7 +29,7 @@ use crate::metrics::EtcdCall;
 
 #[tonic::async_trait]
 impl Kv for Etcd {
-    /// For the gateway, which writes JSON; gRPC is answered by `ranges`.
+    /// Serves the JSON gateway. gRPC requests are served by `ranges`.
     async fn range(&self, request: Request<RangeRequest>) -> Answer<RangeResponse> {
         let patience = self.patience(request.metadata());
         let work = Box::pin(self.read_range(request.into_inner(), patience));
@@ -109,8 +109,8 @@ impl Etcd {
         check::put(&request)?;
         fits(&request)?;
         if request.ignore_value && request.lease != 0 {
-            // A put alone that has neither its lease nor its key is refused for the lease, in a transaction for
-            // the key.
+            // If both the lease and the key are missing, a standalone put reports the lease, whereas a transaction
+            // reports the key.
             let lease = Box::pin(self.router.lease(request.lease as u64, deadline)).await;
             lease.map_err(not_leased)?;
         }
@@ -191,7 +191,7 @@ impl Etcd {
         Ok(response)
     }
 
-    /// Headers hold the placement group's term, which reads learn by the way.
+    /// Fetches the placement group's term for response headers, unless an earlier read has provided it.
     pub(super) async fn learn_term(&self, deadline: Instant) -> Result<(), Status> {
         if self.router.placement_facts().term == 0 {
             self.router.granted(deadline).await.map_err(refused)?;
@@ -199,7 +199,7 @@ impl Etcd {
         Ok(())
     }
 
-    /// One operation as a transaction.
+    /// Executes one operation as a transaction.
     async fn single(
         &self,
         op: OpRequest,
@@ -245,7 +245,7 @@ impl Etcd {
         deadline: Instant,
     ) -> Result<CompactionResponse, Status> {
         let current = self.router.granted(deadline).await.map_err(refused)?;
-        // A store that was never compacted stands at 0, and etcd's at -1.
+        // A store that was never compacted has compaction revision 0 here, and -1 in etcd.
         let revision = match u64::try_from(request.revision) {
             Ok(revision) => Revision(revision),
             Err(_) => return Err(Refusal::Compacted.into()),
@@ -261,7 +261,7 @@ impl Etcd {
     }
 }
 
-/// A request is as large as etcd would write it to its log.
+/// Checks the request size, measured as etcd would write the request to its log.
 fn fits(request: &impl Message) -> Result<(), Status> {
     match request.encoded_len() > check::MAX_REQUEST_BYTES {
         true => Err(Refusal::RequestTooLarge.into()),

@@ -1,11 +1,12 @@
-//! Clients that would rather be told than wait: the metadata `hasleader: true` asks for a leader.
+//! Fails requests fast when there is no leader, if they set the metadata `hasleader: true`.
 //!
 //! ```text
-//!  a call that asks for it ─▶ Leader: has it gone? ─┬─ no ─▶ the service ─▶ its stream, until it has gone
-//!                                                   └─ yes ▶ UNAVAILABLE, "etcdserver: no leader"
+//!  a call with hasleader ─▶ leader lost? ─┬─ no ─▶ the service ─▶ its stream, until the leader is lost
+//!                                         └─ yes ▶ UNAVAILABLE, "etcdserver: no leader"
 //! ```
 //!
-//! The leader is the placement group's: without it nothing is written. Calls look at a flag. Watches end by themselves.
+//! The leader in question is the placement group's, because no write succeeds without it. Calls only check a flag.
+//! Watch streams handle a lost leader themselves.
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -20,24 +21,24 @@ use tonic::Status;
 
 use super::oracle::Gone;
 
-/// Calls that are answered for as long as the client stays.
+/// The streaming calls that stay open until the client disconnects.
 const STREAMS: [&str; 3] = [
     "/etcdserverpb.Lease/LeaseKeepAlive",
     "/v3electionpb.Election/Observe",
     "/v3/election/observe",
 ];
 
-/// Whether there is a leader.
+/// Tracks whether the placement group has a leader.
 pub(super) struct Leader(pub(super) Gone);
 
-/// Whether a call asks for a leader, over gRPC or through the gateway.
+/// Whether a call requires a leader, over gRPC or through the gateway.
 pub(super) fn is_asked_for(headers: &HeaderMap) -> bool {
     let asks = |name| headers.get(name).is_some_and(|value| value == "true");
     asks("hasleader") || asks("grpc-metadata-hasleader")
 }
 
 impl Leader {
-    /// Refuses a call that asks for a leader where there is none.
+    /// Fails if there is no leader.
     pub(super) fn check(&self) -> Result<(), Status> {
         match self.0.is_gone() {
             true => Err(Refusal::NoLeader.into()),
@@ -45,9 +46,9 @@ impl Leader {
         }
     }
 
-    /// An answer that ends when the leader has gone, if it is one that goes on.
+    /// Wraps a streaming response so that it ends when the leader is lost. Other responses are unchanged.
     pub(super) fn bound(&self, path: &str, answer: Response<Body>) -> Response<Body> {
-        // One that is refused is over with its head, and has to be.
+        // A rejected call has a trailers-only response, which must stay without a body.
         if !STREAMS.contains(&path) || answer.body().is_end_stream() {
             return answer;
         }
@@ -73,14 +74,14 @@ fn until_gone(body: Body, gone: Gone, is_grpc: bool) -> Body {
     Body::new(StreamBody::new(frames))
 }
 
-/// The last frame of a stream: an error as either kind has it.
+/// Returns the final frame of a stream: the error as gRPC trailers or as a JSON line.
 fn last(is_grpc: bool) -> Frame<Bytes> {
     let status = Status::from(Refusal::NoLeader);
     if !is_grpc {
         return Frame::data(gateway::last_line(status));
     }
     let mut trailers = HeaderMap::new();
-    // A text without strange characters always makes a header.
+    // A plain ASCII message is always a valid header.
     let _ = status.add_header(&mut trailers);
     Frame::trailers(trailers)
 }
@@ -93,7 +94,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn streams_end_and_calls_are_refused_until_there_is_one() {
+    async fn streams_end_and_calls_fail_while_there_is_no_leader() {
         let told = watch::Sender::new(false);
         let leader = Leader(Gone::told(&told));
         let endless = || {

@@ -21,34 +21,36 @@ use super::reply::refused;
 use super::{Answer, Etcd};
 use crate::metrics::EtcdCall;
 
-/// The least time that a lease of etcd's API lives, in seconds: an etcd with its usual election timeout grants no less.
+/// The minimum TTL of a lease granted through the etcd API, in seconds. It matches etcd with its default election
+/// timeout.
 const TTL_S_MIN: u64 = 2;
 
-/// Keepalives of one stream that are under way at the same time: those of leases whose groups are away wait for long.
+/// The maximum number of in-flight keepalives per stream. Keepalives for leases in unavailable groups stay in flight
+/// for a long time.
 const KEEPALIVES_MAX: usize = 1024;
 
-/// Those of one lease: a client that has no answer asks again and again.
+/// The maximum number of in-flight keepalives per lease. A client that gets no response keeps retrying.
 const KEEPALIVES_OF_LEASE_MAX: u32 = 4;
 
-/// The keepalives of one stream. The leases of a client share it, so one whose group is away must not end it for the
-/// others: it has no answer.
+/// The in-flight keepalives of one stream. A client's leases share the stream, so a lease in an unavailable group gets
+/// no response instead of failing the stream for the others.
 #[derive(Default)]
 struct Asked(Mutex<Leases>);
 
 #[derive(Default)]
 struct Leases {
     under_way: HashMap<i64, u32>,
-    /// The first that was asked for, and whether there are others.
+    /// The first lease seen on the stream. `has_others` records whether any other lease followed.
     first: Option<i64>,
     has_others: bool,
 }
 
 impl Asked {
     fn lock(&self) -> MutexGuard<'_, Leases> {
-        self.0.lock().expect("no panic under this lock")
+        self.0.lock().expect("the mutex is not poisoned")
     }
 
-    /// Whether it is worth to begin another one.
+    /// Registers a keepalive and returns whether it should run, given the per-lease limit.
     fn begin(&self, id: i64) -> bool {
         let mut leases = self.lock();
         leases.has_others |= *leases.first.get_or_insert(id) != id;
@@ -58,7 +60,7 @@ impl Asked {
         begins
     }
 
-    /// The last word about a lease.
+    /// Finishes a keepalive. An error is suppressed if other leases share the stream.
     fn end<T>(&self, id: i64, answer: Result<T, Status>) -> Result<Option<T>, Status> {
         let mut leases = self.lock();
         if let Some(under_way) = leases.under_way.get_mut(&id) {
@@ -146,7 +148,7 @@ impl Etcd {
         deadline: Instant,
     ) -> Result<LeaseGrantResponse, Status> {
         check::lease_grant(&request)?;
-        // etcd, too, gives a lease that would live for less than its minimum the minimum.
+        // Like etcd, raise a TTL below the minimum to the minimum.
         let ttl = u64::try_from(request.ttl).unwrap_or(0).max(TTL_S_MIN);
         let id = Some(request.id as u64).filter(|id| *id != 0);
         self.learn_term(deadline).await?;
@@ -184,7 +186,7 @@ impl Etcd {
         };
         let ttl = match kept {
             Ok(ttl) => ttl.as_secs() as i64,
-            // Not an error: other leases go on over this stream.
+            // A missing lease is not an error, because other leases share this stream.
             Err(LeaseError::NotFound) => 0,
             Err(error) => return Err(not_leased(error)),
         };
@@ -243,7 +245,7 @@ impl Etcd {
     }
 }
 
-/// The answer when a step for a lease wasn't done.
+/// Converts a lease error to a gRPC status.
 pub(super) fn not_leased(error: LeaseError) -> Status {
     match error {
         LeaseError::Store(error) => refused(error),

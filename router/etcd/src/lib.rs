@@ -1,16 +1,17 @@
-//! etcd's v3 API on the client port: gRPC and its JSON gateway, over the same router as `/v1`.
+//! The etcd v3 API on the client port: gRPC and its JSON gateway, over the same router as `/v1`.
 //!
 //! ```text
 //!  gRPC ─▶ tonic ───┐                   ┌─ one key ──────▶ Router::get_at, Router::write
-//!                   ├─▶ Etcd (services) ─┼─ a range ──────▶ Router::list, at one revision
+//!                   ├─▶ etcd services ──┼─ a range ──────▶ Router::list, at one revision
 //!                   │                   ├─ watches ──────▶ Router::watches
 //!  /v3/ ─▶ gateway ─┘                   └─ a transaction ▶ Router::txn
 //! ```
 //!
-//! Every read asks the oracle first which revision was granted last, and is made at or above that; so the
-//! revision in headers never goes back, whichever node is asked. Only those that are `serializable` do without (`moment`).
-//! What differs from etcd: revisions have gaps, `member_id` is the answering node's, `raft_term` and `leader`
-//! are the placement group's, `HashKV` is the same from every node, keys have at most 4 KiB.
+//! Every read first fetches the last granted revision from the oracle and reads at or above it, so the header revision
+//! never decreases, even across nodes. Only `serializable` reads skip this step (see `moment`).
+//!
+//! The differences from etcd: revisions have gaps, `member_id` identifies the responding node, `raft_term` and `leader`
+//! are the placement group's, `HashKV` is the same on every node, and keys are limited to 4 KiB.
 
 mod alike;
 mod auth;
@@ -58,43 +59,43 @@ use self::alike::Alike;
 use self::oracle::Listeners;
 use crate::metrics::EtcdMetrics;
 
-/// The answer to a call.
+/// The result of an RPC.
 type Answer<T> = Result<tonic::Response<T>, Status>;
 
-/// The node's word about itself.
+/// Information about the local node, and operations on it.
 pub trait NodeFacts: Send + Sync + 'static {
-    /// Its id.
+    /// Returns the node id.
     fn node(&self) -> NodeId;
-    /// Its database.
+    /// Returns the status of the node's database.
     fn database(&self) -> Database;
-    /// Rewrites the database's files so that what was deleted takes no space; `Err` says why not.
+    /// Rewrites the database files to reclaim the space of deleted data. `Err` holds the reason for a failure.
     fn defragment(&self) -> BoxFuture<'static, Result<(), String>>;
-    /// A folder for what is needed for a moment.
+    /// Returns a directory for temporary files.
     fn scratch(&self) -> PathBuf;
 }
 
-/// A node's database.
+/// The status of a node's database.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Database {
-    /// Bytes on disk, its log included.
+    /// The size on disk, including the log.
     pub bytes: u64,
-    /// Of these, bytes of data files.
+    /// The size of the data files alone.
     pub data_bytes: u64,
-    /// Whether writes are refused for want of space.
+    /// Whether writes are rejected for lack of disk space.
     pub is_full: bool,
-    /// Whether corruption has been found in it.
+    /// Whether corruption has been detected.
     pub is_corrupt: bool,
 }
 
-/// Settings of the API.
+/// The settings of the etcd API.
 #[derive(Debug, Clone, Copy)]
 pub struct EtcdOptions {
-    /// Operations of a branch of a transaction, or its compares; etcd's `--max-txn-ops`.
+    /// The maximum number of operations per transaction branch, and of comparisons; etcd's `--max-txn-ops`.
     pub txn_operations_max: usize,
-    /// A watch whose client asked for that hears how far it has got when nothing has happened for so long;
-    /// etcd's `--experimental-watch-progress-notify-interval`.
+    /// The idle time after which a watch with `progress_notify` gets a progress notification; etcd's
+    /// `--experimental-watch-progress-notify-interval`.
     pub watch_progress_interval: Duration,
-    /// Whether clients speak TLS, and nodes with each other: the addresses of members say so.
+    /// Whether client connections and peer connections use TLS. This determines the scheme of member URLs.
     pub speak_tls: (bool, bool),
 }
 
@@ -108,20 +109,21 @@ impl Default for EtcdOptions {
     }
 }
 
-/// The longest that a call of many steps takes.
+/// The maximum duration of a multi-step call.
 const LONG_MAX: Duration = Duration::from_secs(600);
 
-/// The time for a call that may go through the whole store.
+/// The deadlines of a call that may scan the whole store.
 #[derive(Debug, Clone, Copy)]
 struct Patience {
-    /// Each of its steps.
+    /// The timeout of each step.
     step: Duration,
-    /// All.
+    /// The deadline of the whole call.
     until: Instant,
 }
 
 impl Patience {
-    /// Of a client that has asked for a timeout or not. `usual`: that of a step of one that hasn't; `max`: of any step.
+    /// Derives the deadlines from the client's optional timeout. `usual` is the step timeout if the client sets none,
+    /// and `max` caps any step.
     fn new(asked: Option<Duration>, usual: Duration, max: Duration) -> Patience {
         Patience {
             step: asked.unwrap_or(usual).min(max),
@@ -129,7 +131,7 @@ impl Patience {
         }
     }
 
-    /// The deadline of a step that begins now.
+    /// Returns the deadline of a step that starts now.
     fn next(self) -> Instant {
         self.until.min(Instant::now() + self.step)
     }
@@ -144,18 +146,18 @@ impl From<Instant> for Patience {
     }
 }
 
-/// All services.
+/// The implementation of all etcd services.
 #[derive(Clone)]
 pub(crate) struct Etcd {
     router: Frontend,
     node: Arc<dyn NodeFacts>,
     options: EtcdOptions,
     metrics: Arc<EtcdMetrics>,
-    /// Ranges that are being read, for those who ask for the same; encoded.
+    /// The in-flight range reads, whose encoded responses identical requests share.
     alike: Arc<Alike<Result<Bytes, Status>>>,
     /// The subscribers to the availability of the oracle.
     listeners: Arc<Listeners>,
-    /// Ends streams.
+    /// Ends streams at shutdown.
     shutdown: CancellationToken,
 }
 
@@ -171,15 +173,15 @@ impl Etcd {
         }
     }
 
-    /// Refuses who may not do what is no matter of keys.
+    /// Authorizes an action that involves no keys.
     async fn need(&self, asks: Asks<'_>) -> Result<(), Status> {
         let deadline = Instant::now() + self.router.options().timeout;
         let allowed = self.router.allow(asks, deadline).await;
         allowed.map_err(reply::refused)
     }
 
-    /// As [`deadline`](Self::deadline) for ranges, which may be long: where the client names no deadline, each step has
-    /// one of its own. etcd has no limit for them.
+    /// Like [`deadline`](Self::deadline), for range requests, which may be long. If the client sets no deadline, each
+    /// step gets its own. etcd has no time limit for ranges.
     fn patience(&self, metadata: &MetadataMap) -> Patience {
         let options = self.router.options();
         Patience::new(
@@ -198,12 +200,12 @@ impl Etcd {
     }
 }
 
-/// The time that a client waits, if it says so.
+/// Returns the client's timeout, if it set one.
 fn asked_timeout(metadata: &MetadataMap) -> Option<Duration> {
     grpc_timeout(metadata.get("grpc-timeout")?.to_str().ok()?)
 }
 
-/// A timeout as gRPC writes it: at most eight digits and a unit.
+/// Parses a `grpc-timeout` value: at most eight digits and a unit.
 fn grpc_timeout(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|b| b.is_ascii_digit()) {
@@ -221,7 +223,7 @@ fn grpc_timeout(text: &str) -> Option<Duration> {
     })
 }
 
-/// The answer for a call that isn't built.
+/// Returns the error for an unsupported operation.
 fn unimplemented(what: &str) -> Status {
     Status::unimplemented(format!("caucus: {what} is not supported"))
 }
@@ -231,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_call_without_a_deadline_has_one_for_each_step() {
+    fn long_call_without_a_timeout_has_a_deadline_per_step() {
         let second = Duration::from_secs(1);
         let (usual, max) = (5 * second, 60 * second);
         let began = Instant::now();
@@ -245,11 +247,11 @@ mod tests {
             until: began,
             ..unasked
         };
-        assert_eq!(over.next(), began, "no step goes on for longer than all");
+        assert_eq!(over.next(), began, "no step outlasts the overall deadline");
     }
 
     #[test]
-    fn timeouts_of_grpc() {
+    fn grpc_timeouts_are_parsed() {
         assert_eq!(grpc_timeout("5S"), Some(Duration::from_secs(5)));
         assert_eq!(grpc_timeout("250m"), Some(Duration::from_millis(250)));
         assert_eq!(

@@ -1,4 +1,4 @@
-//! The Lock service: `etcdctl lock`, and clients without a recipe of their own.
+//! The Lock service, used by `etcdctl lock` and by clients without their own lock recipe.
 
 use std::pin::pin;
 
@@ -65,7 +65,7 @@ impl Etcd {
         })
     }
 
-    /// Puts a key of a lease into a queue; lease 0 is a new one.
+    /// Enqueues a key attached to a lease. Lease 0 grants a new lease.
     pub(super) async fn enter(
         &self,
         queue: &Queue,
@@ -94,16 +94,16 @@ impl Etcd {
         entered.await.map_err(ended)
     }
 
-    /// Of a step, and of a wait, which is as long as the client's.
+    /// Returns the deadline of a single step, and the client's deadline for the wait.
     pub(super) fn deadlines(&self, metadata: &MetadataMap) -> (Instant, Option<Instant>) {
         let step = Instant::now() + self.router.options().timeout;
-        // One that no clock reaches is none.
+        // A timeout that overflows the clock means no deadline.
         let until = asked_timeout(metadata).and_then(|limit| Instant::now().checked_add(limit));
         (step, until)
     }
 }
 
-/// The queue of a name: all keys below it.
+/// Returns the queue for a name: all keys under the prefix `name/`.
 pub(super) fn queue(name: &[u8], share: fn(&caucus_api::shard::Record) -> Share) -> Queue {
     Queue {
         prefix: Bytes::from([name, b"/"].concat()),
@@ -111,7 +111,7 @@ pub(super) fn queue(name: &[u8], share: fn(&caucus_api::shard::Record) -> Share)
     }
 }
 
-/// As Go writes a signed number.
+/// Formats a lease id in signed hexadecimal, as Go does.
 fn hex(lease: i64) -> String {
     match lease < 0 {
         true => format!("-{:x}", lease.unsigned_abs()),
@@ -119,8 +119,8 @@ fn hex(lease: i64) -> String {
     }
 }
 
-/// The answer when there was no turn. Like etcd's, these services pass on the texts of others without
-/// their codes.
+/// Converts a failed wait in a queue to a gRPC status. Like etcd's, these services relay error texts without their
+/// codes.
 pub(super) fn ended(ended: Ended) -> Status {
     match ended {
         Ended::Store(error) => refused(error),

@@ -28,11 +28,11 @@ use super::reply::refused;
 use super::{Answer, Etcd, unimplemented};
 use crate::metrics::EtcdCall;
 
-/// The release whose API this is. Clients decide by it what they may ask for.
+/// The etcd release whose API is implemented. Clients use it for feature detection.
 pub(super) const VERSION: &str = "3.6.14";
-/// The release that all members have at least, and whose data they store.
+/// The reported cluster version and storage version.
 pub(super) const CLUSTER_VERSION: &str = "3.6.0";
-/// The version in the answer to a downgrade.
+/// The version in a downgrade response.
 const SHORT_VERSION: &str = "3.6";
 
 #[tonic::async_trait]
@@ -125,7 +125,8 @@ impl Maintenance for Etcd {
         }))
     }
 
-    /// There is no older version to go to, so there is never anything to cancel, which is no error in 3.6.
+    /// There is no older version to downgrade to, so there is never a downgrade to cancel. Cancelling is not an error
+    /// in 3.6.
     async fn downgrade(&self, request: Request<DowngradeRequest>) -> Answer<DowngradeResponse> {
         self.need(Asks::Duty(Duty::Rebalance)).await?;
         let request = request.get_ref();
@@ -145,7 +146,7 @@ impl Maintenance for Etcd {
     }
 }
 
-/// Two numbers or three, which may be followed by more after `-` or `+`.
+/// Whether the text is two or three dot-separated numbers, with an optional suffix after `-` or `+`.
 fn is_version(text: &str) -> bool {
     let numbers = text.split(['-', '+']).next().unwrap_or_default();
     let is_number = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
@@ -153,7 +154,8 @@ fn is_version(text: &str) -> bool {
 }
 
 impl Etcd {
-    /// An alarm stands as long as its cause does: there is nothing to switch off, and nothing to switch on.
+    /// Returns the active alarms. An alarm lasts exactly as long as its cause, so it cannot be activated or
+    /// deactivated.
     async fn alarms(&self, request: AlarmRequest) -> Result<AlarmResponse, Status> {
         let (current, _) = self.seen().await;
         let own = u64::from(self.node.node().0);
@@ -170,7 +172,7 @@ impl Etcd {
         let alarms = match AlarmAction::try_from(request.action) {
             Ok(AlarmAction::Get) => all.into_iter().filter(|a| stands && asked(a)).collect(),
             Ok(AlarmAction::Deactivate) => Vec::new(),
-            Ok(AlarmAction::Activate) => return Err(unimplemented("raising an alarm by hand")),
+            Ok(AlarmAction::Activate) => return Err(unimplemented("raising an alarm manually")),
             Err(_) => Vec::new(),
         };
         Ok(AlarmResponse {
@@ -195,7 +197,7 @@ impl Etcd {
             let own = self.node.node().0;
             errors.push(format!("memberID:{own} alarm:NOSPACE"));
         }
-        // Clients divide by it.
+        // Clients divide by this value, so it must not be zero.
         let db_size = database.bytes.max(1) as i64;
         Ok(StatusResponse {
             header: Some(self.header(current)),
@@ -209,7 +211,7 @@ impl Etcd {
             db_size_in_use: database.data_bytes as i64,
             is_learner: false,
             storage_version: CLUSTER_VERSION.to_owned(),
-            // There is none but the disk: what is there when that is full is all there can be.
+            // The disk is the only quota. When the disk is full, the current size is the maximum.
             db_size_quota: match database.is_full {
                 true => db_size,
                 false => i64::MAX,
@@ -218,14 +220,15 @@ impl Etcd {
         })
     }
 
-    /// The highest revision that this node has seen, and whether there is a leader. Who can't reach the others still says
-    /// what it is, and soon: who asks for that has little time.
+    /// Returns the highest revision that this node has seen, and whether there is a leader. A partitioned node still
+    /// responds promptly, because status requests have short timeouts.
     async fn seen(&self) -> (Revision, bool) {
         let has_leader = self.router.had_oracle().await;
         (self.router.highest(), has_leader)
     }
 
-    /// The sum over all keys as of a revision: the same from every node, wherever vnodes are. `asked`: as the client names it.
+    /// Returns the hash of all keys at a revision, which is the same on every node regardless of vnode placement.
+    /// `asked` is the revision in the request.
     async fn hash_at(
         &self,
         asked: i64,

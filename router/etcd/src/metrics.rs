@@ -9,17 +9,17 @@ use tokio::time::Instant;
 use tonic::{Code, Response, Status};
 
 caucus_metrics::table! {
-    /// Calls of etcd's API answered, by call and code
+    /// etcd API calls completed, by call and code
     pub ETCD_REQUESTS_TOTAL = describe_counter "caucus_etcd_requests_total" in Count by "call" "code";
-    /// Calls of etcd's API begun, by call
+    /// etcd API calls started, by call
     pub ETCD_REQUESTS_STARTED_TOTAL = describe_counter "caucus_etcd_requests_started_total" in Count by "call";
-    /// Time from a decoded call of etcd's API to its answer
+    /// etcd API call latency, from the decoded request to the response
     pub ETCD_REQUEST_DURATION_SECONDS = describe_histogram "caucus_etcd_request_duration_seconds" in Seconds by "call";
 }
 
 macro_rules! etcd_calls {
     ($($service:literal: $($call:ident $name:literal)*,)*) => {
-        /// A call of etcd's API: a label of bounded number.
+        /// An etcd API method, used as a metric label of bounded cardinality.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub(crate) enum EtcdCall {
             $($($call,)*)*
@@ -33,7 +33,7 @@ macro_rules! etcd_calls {
             }
         }
 
-        /// The gRPC service of a call, as the label `call` names it.
+        /// Returns the gRPC service for a value of the `call` label.
         pub fn grpc_service(call: &str) -> Option<&'static str> {
             $(if [$($name,)*].contains(&call) {
                 return Some($service);
@@ -56,10 +56,10 @@ etcd_calls! {
         Campaign "Campaign" Proclaim "Proclaim" Leader "Leader" Resign "Resign",
 }
 
-/// Codes of gRPC, `OK` first.
+/// The number of gRPC status codes, starting at `OK`.
 const GRPC_CODES: usize = 17;
 
-/// Handles of the metrics of etcd's API, whichever way calls come.
+/// Metric handles of the etcd API, shared by gRPC and the JSON gateway.
 #[derive(Default)]
 pub(crate) struct EtcdMetrics {
     calls: [PerCall; ETCD_CALLS],
@@ -73,10 +73,10 @@ struct PerCall {
 }
 
 impl EtcdMetrics {
-    /// Does what a call asks for, and counts it.
+    /// Runs a call and records its metrics.
     ///
-    /// No `async fn`: that would have room for the work twice, and each call's is copied several times. Calls
-    /// that are made often pin theirs, so that it stays where it is.
+    /// This is not an `async fn`, which would store `work` twice in a future that is moved several times. Hot calls pin
+    /// their futures to avoid those moves.
     pub(crate) fn measured<'a, T: 'a>(
         &'a self,
         call: EtcdCall,
@@ -87,7 +87,7 @@ impl EtcdMetrics {
     }
 }
 
-/// A call under way; counted when it ends, also if its client gave it up.
+/// A call in flight. It is recorded on drop, so cancelled calls are counted too.
 struct Measured<'a> {
     handles: &'a PerCall,
     call: EtcdCall,

@@ -1,7 +1,7 @@
-//! As of when a read is made.
+//! Chooses the revision of a read.
 //!
-//! One that is `serializable` asks for no majority: replicas near here answer as of the last revision up to which they have
-//! all (`Router::near_revision`). Any other asks the oracle first.
+//! A `serializable` read needs no quorum: nearby replicas serve it at the latest revision up to which they have all
+//! changes (`Router::near_revision`). Any other read first queries the oracle.
 
 use caucus_api::shard::Span;
 use caucus_etcd::Refusal;
@@ -12,19 +12,19 @@ use tonic::Status;
 use super::Etcd;
 use super::reply::refused;
 
-/// The moment of a read.
+/// The revision and consistency of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Moment {
-    /// The revision that the client names; 0: the present.
+    /// The revision in the request, or 0 for the latest.
     pub(super) at: u64,
-    /// The present, which the header tells.
+    /// The current revision, which the response header reports.
     pub(super) current: Revision,
-    /// Any replicas may answer.
+    /// Whether any replica may serve the read.
     pub(super) near: bool,
 }
 
 impl Moment {
-    /// As of what is read where a revision has to be named.
+    /// Returns the explicit revision to read at.
     pub(super) fn revision(&self) -> Revision {
         match self.at {
             0 => self.current,
@@ -34,7 +34,7 @@ impl Moment {
 }
 
 impl Etcd {
-    /// The moment of a read of some keys; `at`: as the client names it.
+    /// Chooses the revision for a read of `spans`. `at` is the revision in the request.
     pub(super) async fn moment(
         &self,
         spans: &[Span],
@@ -46,7 +46,7 @@ impl Etcd {
             false => Ok(None),
         };
         let near = match near.map_err(refused)?.map(|current| current.max(EMPTY)) {
-            // Its client has seen more through another node than the replicas near here have.
+            // The client has seen a newer revision through another node than the nearby replicas have.
             Some(current) if at > current.0 as i64 && self.router.had_oracle().await => None,
             near => near,
         };
@@ -65,7 +65,7 @@ impl Etcd {
         moment.named(at)
     }
 
-    /// Another moment for a read that any replicas may answer, and couldn't: the latest that all of them know.
+    /// Returns a fallback for a failed serializable read: the latest revision that all replicas have.
     pub(super) async fn older(
         &self,
         spans: &[Span],
@@ -85,13 +85,13 @@ impl Etcd {
     }
 }
 
-/// The revision of a store to which nothing was written yet; no header tells less.
+/// The revision of an empty store. No header reports a lower one.
 const EMPTY: Revision = Revision(1);
 
 impl Moment {
-    /// As of a revision that the client names, or of the present.
+    /// Applies the revision in the request. Fails if that revision is in the future.
     pub(super) fn named(self, at: i64) -> Result<Moment, Status> {
-        // What isn't above 0 names none.
+        // Zero or a negative revision means the latest.
         let at = u64::try_from(at).unwrap_or(0);
         match at > self.current.0 {
             true => Err(Refusal::FutureRevision.into()),
@@ -99,7 +99,7 @@ impl Moment {
         }
     }
 
-    /// Not the present, whatever it is when it is read.
+    /// Pins the read to an explicit revision, instead of the latest at execution time.
     pub(super) fn fixed(self) -> Moment {
         Moment {
             at: self.revision().0,

@@ -1,4 +1,4 @@
-//! The point where requests of etcd's clients are told from others.
+//! Recognizes etcd requests and dispatches them to the services.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,16 +37,16 @@ use super::unary::framed;
 use super::{Etcd, EtcdOptions, NodeFacts, probes, unary};
 
 const BETA: &str = "/v3beta/";
-/// Calls that are answered when others have gone.
+/// The gateway calls that block on other clients.
 const WAITS: [&str; 3] = [
     "/v3/lock/lock",
     "/v3/election/campaign",
     "/v3/election/observe",
 ];
-/// The longest of these.
+/// The timeout of the blocking calls.
 const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// All of the API, ready to be called.
+/// All etcd services, ready to serve requests.
 pub struct Mount {
     etcd: Arc<Etcd>,
     kv: KvServer<Etcd>,
@@ -106,7 +106,7 @@ impl Mount {
         }
     }
 
-    /// The services for a visitor.
+    /// Returns the services bound to a principal's frontend.
     fn of(&self, router: &Frontend) -> Arc<Etcd> {
         Arc::new(Etcd {
             router: router.clone(),
@@ -114,9 +114,9 @@ impl Mount {
         })
     }
 
-    /// Answers a gRPC call; of a visitor, if rights are checked.
+    /// Serves a gRPC call. `visitor` is the caller's frontend if authentication is enabled.
     ///
-    /// No `async fn`: each that hands a request on has room for it, and is copied with that.
+    /// This is not an `async fn`, because each async layer would embed the request in its future and copy it.
     pub fn grpc(
         &self,
         request: Request<Incoming>,
@@ -172,8 +172,8 @@ impl Mount {
         Box::pin(called.map(|Ok(answer)| answer.map(Body::new)))
     }
 
-    /// Answers a request of the JSON gateway; one whose body doesn't end within the limit is given up, unless
-    /// it is of those that wait for others.
+    /// Serves a JSON gateway request. The request times out after `limit`, unless it is a call that blocks on other
+    /// clients.
     pub fn json<'a>(
         &'a self,
         request: Request<Incoming>,
@@ -192,7 +192,7 @@ impl Mount {
         if let Some(router) = visitor {
             request.extensions_mut().insert(self.of(router));
         }
-        // The name of the same paths before they were stable; etcd 3.4 has it still.
+        // `/v3beta/` is the prefix of the same paths from before they were stable. etcd 3.4 still serves it.
         if let Some(rest) = request.uri().path().strip_prefix(BETA)
             && let Ok(stable) = ["/v3/", rest].concat().parse()
         {
@@ -220,7 +220,7 @@ impl Mount {
 
 type ShortWay = fn(Arc<Etcd>, Request<Incoming>) -> unary::Called;
 
-/// The calls that are made most.
+/// Returns the fast-path handler for the most frequent calls.
 fn short_way(path: &str) -> Option<ShortWay> {
     const KV_MAX: Option<usize> = Some(gateway::MAX_MESSAGE_BYTES);
     macro_rules! call {
@@ -244,7 +244,7 @@ fn short_way(path: &str) -> Option<ShortWay> {
     })
 }
 
-/// The service of a visitor, or the one for all.
+/// Returns a service bound to the caller's principal, or else the shared one.
 fn of<S: Clone>(own: &S, visitor: Option<Arc<Etcd>>, make: fn(Arc<Etcd>) -> S) -> S {
     visitor.map_or_else(|| own.clone(), make)
 }

@@ -1,8 +1,8 @@
-//! Telling calls and streams that there is no oracle, and so no majority, for some time: their clients would rather ask
-//! elsewhere.
+//! Notifies calls and streams that the oracle, and thus the quorum, has been unreachable for some time, so that their
+//! clients can fail over.
 //!
-//! One task looks for all of them, as long as there are any. It does so by the router's rounds, so that a node which
-//! loses its majority still knows what it can answer.
+//! One task polls for all subscribers, as long as there are any. It polls through the router's oracle rounds, so that a
+//! node that loses its quorum still knows which revision it can serve.
 
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -11,39 +11,40 @@ use caucus_access::Frontend;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-/// Between two looks.
+/// The polling interval.
 const TURN: Duration = Duration::from_secs(1);
-/// So many without an answer, and it counts as gone, as in etcd; longer than an election takes.
+/// The number of consecutive failed polls after which the oracle counts as lost, as in etcd. This is longer than an
+/// election takes.
 const SILENT_MAX: u32 = 3;
 
-/// The tasks that are told; `None`: nobody wants to know.
+/// The channel to the subscribers, or `None` if there are none.
 pub(crate) struct Listeners {
     router: Frontend,
     sender: Mutex<Option<watch::Sender<bool>>>,
 }
 
-/// Tells whether the oracle has gone.
+/// A subscription to the loss of the oracle.
 #[derive(Clone)]
 pub(crate) struct Gone(Option<watch::Receiver<bool>>);
 
 impl Gone {
-    /// For those who don't want to know.
+    /// Returns a subscription that never reports a loss.
     pub(crate) fn never() -> Gone {
         Gone(None)
     }
 
-    /// As this is told.
+    /// Returns a subscription that the given sender controls.
     #[cfg(test)]
     pub(crate) fn told(by: &watch::Sender<bool>) -> Gone {
         Gone(Some(by.subscribe()))
     }
 
-    /// Whether it has.
+    /// Whether the oracle is unreachable.
     pub(crate) fn is_gone(&self) -> bool {
         self.0.as_ref().is_some_and(|gone| *gone.borrow())
     }
 
-    /// Waits until it has.
+    /// Waits until the oracle is unreachable.
     pub(crate) async fn wait(&mut self) {
         if let Some(gone) = &mut self.0
             && gone.wait_for(|gone| *gone).await.is_ok()
@@ -60,7 +61,7 @@ impl Listeners {
         Arc::new(Listeners { router, sender })
     }
 
-    /// Tells from now on when the oracle has gone.
+    /// Subscribes to the loss of the oracle.
     pub(crate) fn oracle_gone(self: &Arc<Self>) -> Gone {
         let mut listeners = self.lock();
         let gone = match &*listeners {
@@ -76,10 +77,10 @@ impl Listeners {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Option<watch::Sender<bool>>> {
-        self.sender.lock().expect("no panic under this lock")
+        self.sender.lock().expect("the mutex is not poisoned")
     }
 
-    /// `false`: nobody listens any more.
+    /// Publishes the state. Returns `false` if no subscriber is left.
     fn tell(&self, gone: bool) -> bool {
         let mut listeners = self.lock();
         let listens = |told: &watch::Sender<bool>| told.receiver_count() > 0;
@@ -87,7 +88,7 @@ impl Listeners {
             Some(_) => false,
             None => {
                 if let Some(told) = &*listeners {
-                    // Only news wakes them.
+                    // Wake subscribers only on a change.
                     told.send_if_modified(|told| std::mem::replace(told, gone) != gone);
                 }
                 true

@@ -1,7 +1,6 @@
-//! Questions of machines to an etcd over HTTP: `/health`, `/livez`, `/readyz` with their checks,
-//! `/version`.
+//! etcd's HTTP probes: `/health`, `/livez` and `/readyz` with their checks, and `/version`.
 //!
-//! `/readyz` without parameters was here before etcd's, and goes on answering in its own way, as JSON.
+//! `/readyz` without parameters is Caucus' own endpoint, which responds with JSON.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +18,7 @@ use tokio::time::Instant;
 use super::Etcd;
 use super::maintenance::{CLUSTER_VERSION, VERSION};
 
-/// The time that a check may take.
+/// The timeout of a check.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 const LIVE: [Check; 1] = [Check::LocalRead];
@@ -51,7 +50,7 @@ impl Check {
     }
 }
 
-/// Whether a request is for one of these.
+/// Whether a request is for one of etcd's probes.
 pub(super) fn is_one(uri: &Uri) -> bool {
     match uri.path() {
         "/health" | "/livez" | "/version" => true,
@@ -101,7 +100,7 @@ async fn health(State(etcd): State<Arc<Etcd>>, Query(asked): Asked) -> Response 
         }
     };
     let is_healthy = reason.is_empty();
-    // In etcd's order.
+    // The fields are in etcd's order.
     let body = format!(r#"{{"health":"{is_healthy}","reason":"{reason}"}}"#);
     match is_healthy {
         true => body.into_response(),
@@ -150,7 +149,7 @@ impl Etcd {
         }
     }
 
-    /// A line for each check, if one failed or the lines are asked for.
+    /// Runs the checks. The response has a line per check if one failed or `verbose` is set.
     async fn run(&self, checks: &[Check], asked: &[(String, String)]) -> Response {
         let mut lines = String::new();
         let mut are_well = true;
@@ -182,7 +181,7 @@ impl Etcd {
             // Members are never learners.
             Check::Corruption | Check::Learner => Ok(()),
             Check::LocalRead => {
-                // An engine that hangs doesn't answer, and whoever probes gives up.
+                // A hung engine blocks this call, and the probe then times out.
                 self.node.database();
                 Ok(())
             }

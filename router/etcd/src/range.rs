@@ -1,4 +1,4 @@
-//! Reads of ranges.
+//! Range reads.
 
 use caucus_access::Frontend;
 use caucus_api::arrange::{arrange, cuts_first};
@@ -15,11 +15,11 @@ use super::moment::Moment;
 use super::reply::refused;
 use super::{Patience, tree};
 
-/// Keys and values of one answer, which is one message. etcd has no limit of its own; its clients read
-/// up to 2 GiB.
+/// The maximum size of the keys and values in one response message. etcd has no such limit, but its clients accept at
+/// most 2 GiB.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 
-/// Reads one key, and the revision for the header.
+/// Reads one key, and returns it with the revision for the header.
 pub(super) async fn one(
     router: &Frontend,
     request: &RangeRequest,
@@ -55,7 +55,8 @@ pub(super) async fn one(
     Ok((ranged, revision))
 }
 
-/// Reads a range in all groups at one revision, which is that of the header unless it lies in the past.
+/// Reads a range across all groups at one revision. That is the header's revision, unless the request names an older
+/// one.
 pub(super) async fn many(
     router: &Frontend,
     request: &RangeRequest,
@@ -66,11 +67,11 @@ pub(super) async fn many(
     let asked = tree::range(request);
     let in_order = asked.target() == Target::Key && asked.order() != Order::Descend;
     let wanted = match usize::try_from(asked.limit) {
-        // One more, to know whether there are more.
+        // Read one extra key to determine `more`.
         Ok(limit) if limit > 0 && (in_order || cuts_first(&asked)) => limit.saturating_add(1),
         Ok(_) | Err(_) => usize::MAX,
     };
-    // Who reads all needn't have it counted as well.
+    // A read of the whole range needs no separate count.
     let is_whole = wanted == usize::MAX && asked.filter.is_none() && !request.count_only;
     let by_value = asked.target() == Target::Value;
     let span = asked.span.clone().unwrap_or_default();
@@ -96,7 +97,7 @@ pub(super) async fn many(
         bytes += page.items.iter().map(size).sum::<usize>();
         if bytes > ANSWER_BYTES_MAX {
             return Err(Status::resource_exhausted(format!(
-                "caucus: an answer has at most {ANSWER_BYTES_MAX} bytes; ask with a limit"
+                "caucus: the response exceeds {ANSWER_BYTES_MAX} bytes; set a limit"
             )));
         }
         items.extend(page.items);
@@ -115,7 +116,7 @@ pub(super) async fn many(
     Ok((ranged, moment.current))
 }
 
-/// Keys that are in order already are only cut.
+/// Applies the sort order and the limit. Keys that are already in order are only truncated.
 fn cut(asked: &RangeRead, mut items: Vec<Item>, count: u64, in_order: bool) -> Ranged {
     if !in_order {
         let mut ranged = arrange(asked, items, count);

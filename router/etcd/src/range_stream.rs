@@ -1,11 +1,11 @@
-//! Ranges in pieces, as etcd has them since 3.7.
+//! Streamed range reads (`RangeStream`), which etcd has since 3.7.
 //!
 //! ```text
-//!  a page, when the client has taken the one before ─▶ pieces ─▶ the last one: header, count, more
+//!  a page, once the client has consumed the previous one ─▶ chunks ─▶ the last chunk: header, count, more
 //! ```
 //!
-//! All pieces are of the revision that holds when the stream begins, or the one asked for. Merged, they are
-//! the answer of `Range`. However long the range is, no more than a page of it is held.
+//! All chunks are read at the requested revision, or at the revision that is current when the stream starts. Merged,
+//! they equal the response of `Range`. At most one page is held in memory, regardless of the size of the range.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -28,13 +28,13 @@ use super::reply::{self, key_value, refused};
 use super::{Answer, Etcd, asked_timeout, range, tree};
 use crate::metrics::EtcdCall;
 
-/// A piece ends with the key that takes it past this. Clients of many languages read 4 MiB at most.
+/// A chunk ends with the key that takes it past this size. Clients in many languages accept at most 4 MiB.
 const PIECE_BYTES: usize = check::MAX_REQUEST_BYTES;
 
 pub(super) type Pieces = Pin<Box<dyn Stream<Item = Result<RangeStreamResponse, Status>> + Send>>;
 
 impl Etcd {
-    /// Counted like `Range`, from the call to the first piece.
+    /// Serves `RangeStream`. Metrics count it as `Range`, with the latency to the first chunk.
     pub(super) async fn stream_range(&self, request: Request<RangeRequest>) -> Answer<Pieces> {
         let until = asked_timeout(request.metadata()).map(|timeout| Instant::now() + timeout);
         let work = self.first_piece(request.into_inner(), until);
@@ -70,14 +70,14 @@ impl Etcd {
         Ok(Box::pin(iter([Ok(piece(first))]).chain(pieces(rest))))
     }
 
-    /// Each page has the time that a request has which names none, and none has more than the client waits.
+    /// Returns a page's deadline: the default request timeout, capped by the client's deadline.
     fn page_deadline(&self, until: Option<Instant>) -> Instant {
         let page = Instant::now() + self.router.options().timeout;
         until.map_or(page, |until| until.min(page))
     }
 }
 
-/// etcd refuses what it can't read in the order of keys, in these words.
+/// Validates a stream request. Like etcd, this rejects custom sort orders and revision filters, with the same messages.
 fn streams(request: &RangeRequest) -> Result<(), Status> {
     check::range(request)?;
     let by_key = request.sort_target() == SortTarget::Key;
@@ -110,7 +110,7 @@ fn piece(response: RangeResponse) -> RangeStreamResponse {
     }
 }
 
-/// The pieces after the first; nothing if that was the last.
+/// Streams the chunks after the first, if there are any.
 fn pieces(reading: Option<Reading>) -> impl Stream<Item = Result<RangeStreamResponse, Status>> {
     unfold(reading, |reading| async {
         let mut reading = reading?;
@@ -124,19 +124,19 @@ fn pieces(reading: Option<Reading>) -> impl Stream<Item = Result<RangeStreamResp
     })
 }
 
-/// A range that is being read.
+/// The state of a streamed range read.
 struct Reading {
     etcd: Etcd,
-    /// From where the next page starts; `count` until the first is there.
+    /// The request for the next page. `count` is set only for the first page.
     listing: Listing,
     /// Whether there is a next page.
     goes_on: bool,
-    /// Read, but not told.
+    /// The items that were read but not yet sent.
     items: VecDeque<Item>,
-    /// Keys that may still be read.
+    /// The number of keys that may still be read.
     wanted: usize,
     told: u64,
-    /// Keys of the whole range.
+    /// The number of keys in the whole range.
     count: u64,
     /// The revision in the header.
     current: Revision,
@@ -161,7 +161,7 @@ impl Reading {
             listing,
             goes_on: true,
             items: VecDeque::new(),
-            // Zero and less is no limit.
+            // Zero or a negative limit means unlimited.
             wanted: match usize::try_from(request.limit) {
                 Ok(limit) if limit > 0 => limit,
                 Ok(_) | Err(_) => usize::MAX,
@@ -173,7 +173,7 @@ impl Reading {
         }
     }
 
-    /// The next piece; the last one has a header.
+    /// Returns the next chunk. Only the last chunk has a header.
     async fn next(&mut self) -> Result<RangeResponse, Status> {
         while self.items.is_empty() && self.goes_on {
             self.read_page().await?;

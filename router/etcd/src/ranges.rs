@@ -1,7 +1,7 @@
 //! `Range` over gRPC.
 //!
-//! tonic's generated server encodes each answer anew. Here those who are told the same get the same bytes: a large listing
-//! costs more to encode than to read.
+//! tonic's generated server encodes each response separately. Here, coalesced requests share the encoded bytes, because
+//! a large range costs more to encode than to read.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ async fn framed_range(response: RangeResponse) -> Result<Bytes, Status> {
 }
 
 impl Etcd {
-    /// Answers one key, or a range; [`framed`].
+    /// Serves a single-key or range request, and returns the response encoded by [`framed`].
     pub(super) async fn answer_range(
         self: Arc<Self>,
         request: Request<RangeRequest>,
@@ -49,7 +49,7 @@ impl Etcd {
         Ok(answer.into_inner())
     }
 
-    /// As [`read_range`](Self::read_range), read and encoded once for all who ask for the same at the same time.
+    /// Like [`read_range`](Self::read_range), but reads and encodes once for all identical concurrent requests.
     async fn read_range_with_others(
         &self,
         request: RangeRequest,
@@ -60,7 +60,7 @@ impl Etcd {
         let allowed = self.router.allow(asks, patience.next()).await;
         allowed.map_err(refused)?;
         let question = request.encode_to_vec().into();
-        // For all who ask, each of whom may.
+        // The shared read runs as the system, because each request is authorized separately.
         let this = Etcd {
             router: self.router.as_system(),
             ..self.clone()

@@ -1,4 +1,4 @@
-//! Transactions of nothing but `serializable` ranges: as in etcd they need no majority. All that is compared and read is of
+//! Transactions that contain only `serializable` ranges. As in etcd, they need no quorum. All comparisons and reads use
 //! one revision.
 
 use caucus_api::shard::compare::{Relation, Target};
@@ -13,7 +13,7 @@ use tonic::Status;
 use super::moment::Moment;
 use super::{Etcd, Patience, range, reply, tree};
 
-/// Whether etcd answers it without a majority: not so if there is a transaction in it, whatever that does.
+/// Whether etcd serves the transaction without a quorum. Any nested transaction rules this out.
 pub(super) fn is_serializable(request: &TxnRequest) -> bool {
     let mut operations = request.success.iter().chain(&request.failure);
     operations
@@ -50,7 +50,7 @@ impl Etcd {
                 range_end: compare.range_end.clone(),
                 ..RangeRequest::default()
             };
-            // One that isn't defined holds.
+            // An undefined comparison evaluates to true.
             if let Some(compare) = tree::compare(compare) {
                 let found = self.read_one(&asked, moment, patience).await?;
                 succeeded &= holds(&compare, &found.items);
@@ -107,7 +107,8 @@ fn spans(request: &TxnRequest) -> Vec<Span> {
     compared.chain(read).collect()
 }
 
-/// Whether it holds of all that was found. Nothing has no value to compare with, and else is a record of zeros.
+/// Whether the comparison holds for all found keys. With no keys, a value comparison fails and other comparisons use a
+/// zeroed record.
 fn holds(compare: &Compare, found: &[Item]) -> bool {
     let mut records = found.iter().filter_map(|item| item.record.as_ref());
     match found.is_empty() {
@@ -125,7 +126,7 @@ fn holds_of(compare: &Compare, record: &Record) -> bool {
         Some(Target::ModRevision(revision)) => number(record.mod_revision, revision),
         Some(Target::Lease(lease)) => number(record.lease, lease),
         Some(Target::Value(value)) => record.value.cmp(value),
-        // etcd has no others.
+        // etcd has no other comparison targets.
         Some(Target::Count(_) | Target::Number(_)) | None => return false,
     };
     match compare.relation() {

@@ -1,4 +1,4 @@
-//! Answers of the groups, in etcd's words.
+//! Converts the groups' responses and errors to etcd's.
 
 use bytes::Bytes;
 use caucus_api::shard::{self, Item, Problem, Ranged, Record, TxnDone};
@@ -14,7 +14,7 @@ use caucus_etcd::mvccpb::KeyValue;
 use caucus_router::{Denial, Error, NODE_OF_TREE, Outcome, Reason};
 use tonic::Status;
 
-/// Why somebody may not do something.
+/// Converts an access denial to etcd's error.
 pub(super) fn denied(denial: Denial) -> Refusal {
     match denial {
         Denial::NotSignedIn | Denial::UnknownCommonName(_) => Refusal::UserEmpty,
@@ -25,7 +25,7 @@ pub(super) fn denied(denial: Denial) -> Refusal {
     }
 }
 
-/// A request that was given up.
+/// Converts a router error to a gRPC status.
 pub(super) fn refused(error: Error) -> Status {
     let refusal = match error.reason {
         Reason::Denied(denial) => denied(denial),
@@ -46,7 +46,7 @@ pub(super) fn refused(error: Error) -> Status {
     refusal.into()
 }
 
-/// An operation that can't be executed.
+/// Converts a failed transaction operation to a gRPC status.
 pub(super) fn problem(problem: &Problem) -> Status {
     match problem.kind() {
         ProblemKind::KeyNotFound => Refusal::KeyNotFound.into(),
@@ -55,15 +55,16 @@ pub(super) fn problem(problem: &Problem) -> Status {
         ProblemKind::LeaseNotFound | ProblemKind::LeaseNotOpen => Refusal::LeaseNotFound.into(),
         ProblemKind::LeaseExists => Refusal::LeaseExists.into(),
         ProblemKind::TooManyKeys => Status::resource_exhausted(format!(
-            "caucus: a transaction touches at most {} keys",
+            "caucus: a transaction may touch at most {} keys",
             caucus_api::limits::TXN_KEYS_MAX
         )),
         ProblemKind::TooManyBytes => Status::resource_exhausted(format!(
-            "caucus: a transaction reads and replaces at most {} bytes in a group, and less while a disk is nearly full",
+            "caucus: a transaction may read and replace at most {} bytes per group, and less while a \
+             disk is nearly full",
             caucus_api::limits::TXN_BYTES_MAX
         )),
         ProblemKind::TooLarge => Refusal::RequestTooLarge.into(),
-        // Puts of etcd depend on nothing but for what they keep of a key.
+        // An etcd put depends on earlier operations only through the value or lease that it keeps.
         ProblemKind::DependsOnWay => Refusal::DuplicateKey.into(),
         ProblemKind::Znode => Status::failed_precondition(format!("caucus: {NODE_OF_TREE}")),
         ProblemKind::None
@@ -73,16 +74,16 @@ pub(super) fn problem(problem: &Problem) -> Status {
     }
 }
 
-/// An answer to another question.
+/// Returns the error for a response of the wrong type.
 pub(super) fn nonsense() -> Status {
-    Status::internal("caucus: a node answered another question")
+    Status::internal("caucus: unexpected response type from a node")
 }
 
 fn item_value(item: Item) -> Option<KeyValue> {
     item.record.map(|record| key_value(item.key, record))
 }
 
-/// A key with its record; media types aren't known to etcd.
+/// Converts a key and its record. etcd has no media types, so the content type is dropped.
 pub(super) fn key_value(key: Bytes, record: Record) -> KeyValue {
     let Record {
         create_revision,
@@ -105,9 +106,9 @@ pub(super) fn key_value(key: Bytes, record: Record) -> KeyValue {
     }
 }
 
-/// Without a header.
+/// Converts a range result to a response without a header.
 pub(super) fn range(ranged: Ranged) -> RangeResponse {
-    // Not collected: a filter can't say how many will come, and the vector would grow by doubling.
+    // Preallocate, because a filter has no size hint and `collect` would grow the vector by doubling.
     let mut kvs = Vec::with_capacity(ranged.items.len());
     kvs.extend(ranged.items.into_iter().filter_map(item_value));
     RangeResponse {
@@ -118,7 +119,7 @@ pub(super) fn range(ranged: Ranged) -> RangeResponse {
     }
 }
 
-/// A transaction's answers, hung into the tree that was asked for; without a header of its own.
+/// Arranges a transaction's flat results in the shape of the request. The caller sets the top-level header.
 pub(super) fn txn(request: &TxnRequest, done: TxnDone) -> TxnResponse {
     let writes = done.answers.iter().any(|answer| match &answer.answer {
         Some(
@@ -140,14 +141,14 @@ pub(super) fn txn(request: &TxnRequest, done: TxnDone) -> TxnResponse {
     answers.branch(request)
 }
 
-/// The answers that haven't been hung up yet.
+/// The transaction results that have not yet been placed in the response.
 struct Answers {
     path: std::vec::IntoIter<bool>,
     answers: std::vec::IntoIter<shard::Answer>,
     revision: u64,
-    /// The revision before its first change, if it changes anything.
+    /// The revision before the transaction's first write, if it writes.
     before: u64,
-    /// Whether an operation so far has changed anything.
+    /// Whether any operation so far has written.
     wrote: bool,
 }
 
@@ -201,7 +202,7 @@ impl Answers {
                 header: self.header(),
                 ..range(ranged)
             }),
-            // Forgotten: the answers of a request that was executed long ago.
+            // The results of a request that was executed long ago are no longer stored.
             (Request::RequestPut(_), _) => Response::ResponsePut(PutResponse::default()),
             (Request::RequestDeleteRange(_), _) => {
                 Response::ResponseDeleteRange(DeleteRangeResponse::default())
@@ -210,7 +211,7 @@ impl Answers {
         }
     }
 
-    /// An operation before the first change is still at the revision before.
+    /// Returns an operation's header. Operations before the first write report the previous revision.
     fn header(&self) -> Option<ResponseHeader> {
         let revision = match self.wrote {
             true => self.revision,

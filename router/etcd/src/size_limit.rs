@@ -12,7 +12,7 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame};
 use tonic::Status;
 
-/// The prefix of a message: whether it is compressed, and its length.
+/// The size of a message's prefix: the compression flag and the length.
 pub(super) const PREFIX_BYTES: usize = 5;
 /// tonic's default limit, which applies to all services except KV.
 pub(super) const DEFAULT_BYTES_MAX: usize = 4 << 20;

@@ -1,11 +1,11 @@
-//! The whole store as a file of etcd: what `etcdctl snapshot save` gets, and `etcdutl snapshot restore` takes.
+//! Exports the whole store as an etcd snapshot, for `etcdctl snapshot save` and `etcdutl snapshot restore`.
 //!
 //! ```text
-//!  keys in their order ─▶ a file, and an index ─▶ sorted by revision ─▶ a database of bbolt, sent as it is made
+//!  keys in key order ─▶ spool file and index ─▶ sorted by revision ─▶ bbolt database, streamed as it is built
 //! ```
 //!
-//! etcd sorts its keys by revision, and nothing here does. So values lie in a file until their turn comes; 24 bytes of each key
-//! are in memory.
+//! etcd stores its keys in revision order, and Caucus does not. Values are therefore spooled to a file until they are
+//! written, and only 24 bytes per key stay in memory.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -28,24 +28,24 @@ use super::Etcd;
 use super::maintenance::CLUSTER_VERSION;
 use super::reply::key_value;
 
-/// A message carries so much, as etcd's does.
+/// The payload size of one message, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
-/// Messages that wait to be sent.
+/// The maximum number of messages queued for sending.
 const WAITING: usize = 16;
 
 type Answers = Pin<Box<dyn Stream<Item = Result<SnapshotResponse, Status>> + Send>>;
 
-/// Where a key's value lies, and the revision that etcd sorts it by.
+/// The location of a key's value in the spool file, and the revision that etcd sorts it by.
 #[derive(Clone, Copy)]
 struct Place {
     revision: u64,
     at: u64,
     bytes: u32,
-    /// Its turn among those of the same revision.
+    /// The sub-revision: the key's position among the keys with the same revision.
     turn: u32,
 }
 
-/// Keys by revision.
+/// The keys, sorted by revision.
 struct Keys {
     places: Vec<Place>,
     values: File,
@@ -73,7 +73,7 @@ impl Entries for Keys {
     }
 }
 
-/// A revision as etcd writes it, so that its bytes are in order.
+/// Encodes a revision as etcd does, so that byte order matches revision order.
 fn revision(main: u64, sub: u32) -> Vec<u8> {
     let mut bytes = main.to_be_bytes().to_vec();
     bytes.push(b'_');
@@ -84,7 +84,7 @@ fn revision(main: u64, sub: u32) -> Vec<u8> {
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
 impl Etcd {
-    /// The store as it is now.
+    /// Streams a snapshot of the current store.
     pub(super) async fn whole_store(&self, deadline: Instant) -> Result<Answers, Status> {
         let contents = self.router.contents(Wanted::default(), deadline).await;
         let (revision, mut entries) =
@@ -100,7 +100,7 @@ impl Etcd {
         let mut arrived = BytesMut::new();
         while let Some(some) = entries.next().await {
             arrived.extend_from_slice(&some);
-            // Pages of a few megabytes: the file takes them as memory does.
+            // A blocking write is acceptable here: pages of a few megabytes are written at memory speed.
             spool.take(&mut arrived)?;
         }
         let (sender, blobs) = mpsc::channel(WAITING);
@@ -117,7 +117,7 @@ impl Etcd {
     }
 }
 
-/// What has arrived.
+/// The keys and leases received so far.
 struct Spool {
     places: Vec<Place>,
     leases: Pairs,
@@ -175,7 +175,7 @@ impl Spool {
         }
         leases.sort_unstable();
         let keys = Keys { places, values };
-        // Nothing of the past is there: so etcd says, and goes on from this revision.
+        // The snapshot has no history. Marking it as compacted makes etcd report that, and continue from this revision.
         let compacted = revision(current, 0);
         let meta: Pairs = vec![
             (b"consistent_index".to_vec(), 1_u64.to_be_bytes().to_vec()),
@@ -209,7 +209,7 @@ impl Spool {
     }
 }
 
-/// Cuts what is written into messages, and adds it up.
+/// A writer that splits its output into messages and computes the checksum.
 struct Blobs<'a> {
     to: &'a mpsc::Sender<Result<SnapshotResponse, Status>>,
     left: u64,

@@ -1,4 +1,4 @@
-//! etcd's transactions as the groups' own.
+//! Converts etcd transactions to the groups' transactions.
 
 use bytes::Bytes;
 use caucus_api::TxnOp;
@@ -10,7 +10,7 @@ use caucus_etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
 use caucus_etcd::etcdserverpb::request_op::Request;
 use caucus_etcd::etcdserverpb::{self as etcd, RangeRequest, RequestOp, TxnRequest};
 
-/// The whole tree.
+/// Converts a transaction, including nested ones.
 pub(super) fn txn(request: &TxnRequest) -> Txn {
     Txn {
         compares: request.compare.iter().filter_map(compare).collect(),
@@ -19,8 +19,7 @@ pub(super) fn txn(request: &TxnRequest) -> Txn {
     }
 }
 
-/// The keys from `key` to `range_end` as etcd writes them: no end is the key itself, an end of one zero
-/// byte is the end of all keys.
+/// Converts an etcd key range. An empty `range_end` means the single key, and one zero byte means unbounded.
 pub(super) fn span(key: &Bytes, range_end: &Bytes) -> Span {
     Span {
         start: key.clone(),
@@ -33,7 +32,7 @@ pub(super) fn span(key: &Bytes, range_end: &Bytes) -> Span {
     }
 }
 
-/// The wishes of a read besides its span.
+/// Converts a range request with its options.
 pub(super) fn range(request: &RangeRequest) -> RangeRead {
     let order = match request.sort_order() {
         SortOrder::None => Order::Unsorted,
@@ -71,18 +70,18 @@ fn filter(request: &RangeRequest) -> Option<Filter> {
     (filter != Filter::default()).then_some(filter)
 }
 
-/// A number that isn't above 0 asks for nothing.
+/// Converts a limit or lower bound. Zero or a negative number means none.
 fn positive(number: i64) -> u64 {
     u64::try_from(number).unwrap_or(0)
 }
 
-/// As [`positive`]; but no record is at or below a maximum under 0, and none is at 1 either, the revision
-/// of the empty store.
+/// Like [`positive`], for an upper bound. A negative maximum matches no record, so it becomes 1, the revision of the
+/// empty store.
 fn maximum(number: i64) -> u64 {
     u64::try_from(number).unwrap_or(1)
 }
 
-/// `None` for one that etcd takes as true.
+/// Converts a comparison. Returns `None` for an undefined one, which etcd evaluates to true.
 pub(super) fn compare(compare: &etcd::Compare) -> Option<Compare> {
     let relation = match CompareResult::try_from(compare.result).ok()? {
         CompareResult::Equal => Relation::Equal,
@@ -91,7 +90,7 @@ pub(super) fn compare(compare: &etcd::Compare) -> Option<Compare> {
         CompareResult::NotEqual => Relation::NotEqual,
     };
     let union = compare.target_union.as_ref();
-    // A number of another kind than the target's, or none, is 0.
+    // A missing operand, or an operand for a different target, counts as 0.
     let number = |of: fn(&TargetUnion) -> Option<i64>| union.and_then(of).unwrap_or(0);
     let target = match CompareTarget::try_from(compare.target).ok()? {
         CompareTarget::Version => Target::Version(number(|union| match union {
@@ -152,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_of_etcd() {
+    fn etcd_ranges_convert_to_spans() {
         let of = |key: &'static [u8], end: &'static [u8]| {
             let span = span(&Bytes::from_static(key), &Bytes::from_static(end));
             (span.range, span.end)
@@ -163,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_compare_with_another_kind_of_number_is_one_with_zero() {
+    fn mismatched_compare_operand_counts_as_zero() {
         let mut asked = etcd::Compare {
             key: Bytes::from_static(b"k"),
             target: CompareTarget::Version.into(),
@@ -175,6 +174,10 @@ mod tests {
         asked.target_union = Some(TargetUnion::Version(7));
         assert_eq!(target(&asked), Some(Target::Version(7)));
         asked.target = 17;
-        assert_eq!(target(&asked), None, "etcd takes it as true");
+        assert_eq!(
+            target(&asked),
+            None,
+            "etcd evaluates an undefined comparison to true"
+        );
     }
 }

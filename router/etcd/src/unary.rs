@@ -1,8 +1,7 @@
-//! The short way for the calls that are made most.
+//! The fast path for the most frequent unary calls.
 //!
-//! tonic makes streams of the one message that is asked and of the one that is answered, with 8 KiB of buffer each. Nearly
-//! every request arrives whole in one frame, and needs none of that. All else is left to tonic: what is large or compressed,
-//! and whatever is wrong.
+//! tonic wraps the single request and the single response in streams, with an 8 KiB buffer each. Nearly every request
+//! arrives complete in one frame and needs neither. Large, compressed and malformed requests are left to tonic.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -25,20 +24,21 @@ use tonic::{Status, Streaming};
 
 use super::size_limit::{DEFAULT_BYTES_MAX, PREFIX_BYTES, SizeLimit};
 
-/// Of a message that takes the short way: a frame of HTTP/2, far below the limit of any call.
+/// The maximum message size on the fast path: one HTTP/2 frame, far below the limit of any call.
 const SHORT_BYTES_MAX: usize = 16 << 10;
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
-/// A call under way.
+/// An in-flight call.
 pub(super) type Called = BoxFuture<'static, Response<Body>>;
 
-/// Whether a request says that it is compressed: tonic's servers tell its client what is possible.
+/// Whether a request declares compression. tonic's servers handle those, and report the supported encodings to the
+/// client.
 pub(super) fn is_compressed(headers: &HeaderMap) -> bool {
     headers.get(ENCODING).is_some_and(|name| name != "identity")
 }
 
-/// Answers a call with the [`framed`] message that `work` makes of its request, which has at most `bytes_max`; `None`: as
-/// many as tonic allows by itself.
+/// Serves a unary call with the [`framed`] message that `work` returns. The request may have at most `bytes_max` bytes;
+/// `None` selects tonic's default limit.
 pub(super) fn call<Q, W>(
     request: Request<Incoming>,
     bytes_max: Option<usize>,
@@ -88,15 +88,15 @@ fn decode<Q: Message + Default>(data: &[u8]) -> Option<Q> {
     if u32::from_be_bytes(*length) as usize != message.len() || message.len() > SHORT_BYTES_MAX {
         return None;
     }
-    // A copy: the connection's buffer is much larger and would be held with it.
+    // Copy the message, because a slice would keep the much larger connection buffer alive.
     Q::decode(Bytes::copy_from_slice(message)).ok()
 }
 
-/// A message with what goes before it.
+/// Encodes a message with its gRPC length prefix.
 pub(super) fn framed(message: &impl Message) -> Result<Bytes, Status> {
     let length = message.encoded_len();
     let told = u32::try_from(length)
-        .map_err(|_| Status::resource_exhausted("caucus: an answer has at most 4 GiB"))?;
+        .map_err(|_| Status::resource_exhausted("caucus: the response exceeds 4 GiB"))?;
     let mut framed = Vec::with_capacity(PREFIX_BYTES + length);
     framed.put_u8(0);
     framed.put_u32(told);
@@ -111,7 +111,7 @@ fn answer(framed: Bytes) -> Response<Body> {
     answer
 }
 
-/// A message, and then that all went well.
+/// A response body: one message, followed by trailers with an OK status.
 struct Answered {
     message: Option<Bytes>,
     is_told: bool,
@@ -146,12 +146,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_one_whole_plain_message_takes_the_short_way() {
+    fn only_one_complete_uncompressed_message_takes_the_fast_path() {
         let put = PutRequest {
             key: Bytes::from_static(b"k"),
             ..PutRequest::default()
         };
-        let whole = framed(&put).expect("it is small");
+        let whole = framed(&put).expect("the message is within the size limit");
         assert_eq!(&whole[..], b"\0\0\0\0\x03\x0a\x01k");
         assert_eq!(decode(&whole), Some(put));
         let (compressed, unreadable) = (b"\x01\0\0\0\x03\x0a\x01k", b"\0\0\0\0\x03\x0a\x05k");
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_message_in_pieces_is_the_same_and_has_its_limit() {
+    async fn fragmented_message_decodes_and_respects_the_size_limit() {
         let received = async |pieces: &[&'static [u8]], bytes_max| {
             let pieces = stream::iter(pieces.to_vec()).map(Ok::<_, Infallible>);
             let put = receive::<PutRequest, _>(Body::from_stream(pieces), bytes_max).await;

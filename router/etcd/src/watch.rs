@@ -1,10 +1,10 @@
-//! The Watch service: many watches on one stream.
+//! The Watch service, which multiplexes many watches on one stream.
 //!
-//! Answers are made only as the client takes them, so a client that takes none holds back its own watches
-//! and nothing else. A watch at a revision that isn't granted yet waits for it. Marks of progress are told
-//! when every event up to them has been.
+//! Responses are produced only as the client consumes them, so a slow client delays only its own watches. A watch from
+//! a future revision waits for that revision. A progress notification is sent only after every event up to its
+//! revision.
 //!
-//! As in etcd a watch may begin at the compacted revision, and gets what happened at it.
+//! As in etcd, a watch may start at the compaction revision and receives the events of that revision.
 
 mod create;
 mod events;
@@ -35,14 +35,14 @@ use super::oracle::Gone;
 use super::reply::denied;
 use super::{Answer, Etcd};
 
-/// Watches of one stream.
+/// The maximum number of watches per stream.
 const WATCHES_MAX: usize = 1 << 20;
-/// Requests for progress that wait; of more than that, the newest is answered with a newer one.
+/// The maximum number of pending progress requests. Beyond that, a new request replaces the newest pending one.
 const WANTED_MAX: usize = 16;
-/// Progress of quiet watches isn't told more often than this, as in etcd.
+/// The minimum interval between progress notifications for an idle watch, as in etcd.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// The header of a client that would rather go elsewhere than wait where there is no leader.
+/// The metadata key with which a client requests an error instead of waiting when there is no leader.
 const REQUIRE_LEADER: &str = "hasleader";
 
 type Answers = Pin<Box<dyn Stream<Item = Result<WatchResponse, Status>> + Send>>;
@@ -86,24 +86,24 @@ impl Watch for Etcd {
     }
 }
 
-/// One stream.
+/// The state of one watch stream.
 struct Session {
     etcd: Etcd,
     watches: Watches,
-    /// `None`: the client will ask for nothing more.
+    /// The request stream, or `None` after the client has closed it.
     asked: Option<Streaming<WatchRequest>>,
     open: HashMap<i64, Open>,
-    /// The next number of those that the client leaves to be chosen.
+    /// The next candidate for an automatically assigned watch id.
     next_id: i64,
     answers: VecDeque<WatchResponse>,
-    /// Progress that the client asked for, and the watches that haven't got so far.
+    /// The pending progress requests: each revision with the watches that have not reached it.
     wanted: Vec<(Revision, HashSet<i64>)>,
-    /// The time between two looks for watches that are quiet, and the next of them.
+    /// The interval between checks for idle watches. `next_look` is the time of the next check.
     every: Duration,
     next_look: Instant,
-    /// The number of watches that want that.
+    /// The number of watches with `progress_notify`.
     notifying: usize,
-    /// Those that were quiet at the last look, while a revision for their marks is asked for.
+    /// The watches that were idle at the last check, while the oracle request for their progress revision is pending.
     quiet: Vec<i64>,
     lately: Lately,
     leader_gone: Gone,
@@ -116,7 +116,7 @@ struct Open {
 }
 
 impl Session {
-    /// `None`: there is no watch, and there won't be any.
+    /// Returns the next response, or `None` once the request stream is closed and no watch is open.
     async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
         loop {
             if let Some(answer) = self.answers.pop_front() {
@@ -128,7 +128,7 @@ impl Session {
             tokio::select! {
                 asked = asked(&mut self.asked) => match asked? {
                     Some(request) => self.ask(request).await?,
-                    // What is open goes on until the client goes.
+                    // Open watches continue until the client disconnects.
                     None => self.asked = None,
                 },
                 message = self.watches.next() => self.take(message).await?,
@@ -185,7 +185,7 @@ impl Session {
             }
             if self.open.len() >= WATCHES_MAX {
                 return Err(format!(
-                    "caucus: a stream has at most {WATCHES_MAX} watches"
+                    "caucus: a stream may have at most {WATCHES_MAX} watches"
                 ));
             }
             Ok(wanted)
@@ -221,7 +221,7 @@ impl Session {
             return Ok(());
         }
         opened.map_err(interrupted)?;
-        // A client takes an answer for progress as of all that it watches then.
+        // A client applies a progress response to all watches that it has at that time, including this one.
         for (revision, missing) in &mut self.wanted {
             missing.insert(id);
             self.watches.reach(id as u64, *revision);
@@ -252,7 +252,7 @@ impl Session {
         self.next_id - 1
     }
 
-    /// Whether there was such a watch.
+    /// Removes a watch and returns whether it existed.
     fn forget(&mut self, id: i64) -> bool {
         let open = self.open.remove(&id);
         let notifies = open.as_ref().map(|open| open.wanted.progress_notify);
@@ -292,7 +292,7 @@ impl Session {
                 false => self.answers.push_back(WatchResponse { events, ..answer }),
             }
         } else if speaks {
-            // One that waits for a later revision is ahead of all that there is.
+            // A watch that waits for a future revision is ahead of the store, so cap the reported revision.
             let through = Revision(through).min(self.etcd.router.highest());
             let mark = self.answer(id, through);
             self.answers.push_back(mark);
@@ -301,7 +301,8 @@ impl Session {
         Ok(())
     }
 
-    /// Goes on with a watch whose client took nothing for long: it would take a cancelled one for ended.
+    /// Reopens a watch whose client has lagged. Cancelling the watch instead would make the client treat it as
+    /// finished.
     async fn resume(&mut self, id: i64, from: u64) -> Result<(), Status> {
         let Some(open) = self.open.get_mut(&id) else {
             return Ok(());
@@ -331,7 +332,8 @@ impl Session {
         self.reached(id, u64::MAX);
     }
 
-    /// A watch has got to a revision: tells the progress that all have got to.
+    /// Records that a watch has reached a revision, and responds to the progress requests that all watches have
+    /// reached.
     fn reached(&mut self, id: i64, through: u64) {
         for (revision, missing) in &mut self.wanted {
             if through >= revision.0 {
@@ -348,8 +350,7 @@ impl Session {
         }
     }
 
-    /// Looks for the watches that want to say how far they are when nothing happens, and have told nothing since the
-    /// last look.
+    /// Finds the watches with `progress_notify` that have sent nothing since the last check.
     fn look(&mut self) {
         self.next_look = Instant::now() + self.every;
         if self.lately.is_asked() {
@@ -365,7 +366,7 @@ impl Session {
         }
     }
 
-    /// Lets the quiet ones say that they have got to a revision, as soon as they have.
+    /// Schedules a progress notification for each idle watch, to be sent once it reaches `revision`.
     fn notify(&mut self, revision: Option<Revision>) {
         let quiet = std::mem::take(&mut self.quiet);
         let Some(revision) = revision else { return };
@@ -389,7 +390,7 @@ impl Session {
     }
 }
 
-/// Ends a stream in a way that its client goes on from: at most other errors it gives all its watches up.
+/// Returns an error after which clients resume their watches. On most other errors they abandon all watches.
 fn interrupted(_: Error) -> Status {
     Refusal::Timeout.into()
 }

@@ -1,4 +1,4 @@
-//! Compiles the definitions, with no protoc: messages and services for gRPC, and their JSON as etcd's
+//! Compiles the protobuf definitions without protoc: the gRPC messages and services, and their JSON form as etcd's
 //! gateway writes it.
 
 use std::error::Error;

@@ -1,4 +1,4 @@
-//! Connections: accepted under a limit, with timeouts, and ended in good order.
+//! Accepts client connections, with a connection limit, timeouts and graceful shutdown.
 
 use std::io;
 use std::net::SocketAddr;
@@ -22,43 +22,42 @@ use tokio_util::task::TaskTracker;
 use crate::dispatch::Dispatch;
 use crate::metrics::listener::HTTP_CONNECTIONS;
 
-/// The system asks a silent client whether it is there after so long...
+/// The idle time before the first TCP keepalive probe.
 const ASKED_AFTER: Duration = Duration::from_secs(60);
-/// ... and then so often, nine times.
+/// The interval between TCP keepalive probes. Linux sends nine by default.
 const ASKED_AGAIN: Duration = Duration::from_secs(10);
 
-/// Facts that only the node knows that serves.
+/// The node-specific dependencies of the server.
 #[derive(Clone)]
 pub struct Here {
-    /// Its metrics.
+    /// Renders the node's metrics.
     pub metrics_text: MetricsText,
-    /// Itself.
+    /// Information about the node.
     pub node: Arc<dyn NodeFacts>,
-    /// What becomes of requests that have ended.
+    /// The handling of completed request traces.
     pub traces: Traces,
-    /// The backups that the cluster makes of itself; `None`: it makes none.
+    /// The status of scheduled backups; `None` if none are configured.
     pub backups: Option<Backups>,
 }
 
 /// Settings of the client port.
 #[derive(Debug, Clone)]
 pub struct HttpOptions {
-    /// More connections than this wait to be accepted.
+    /// The maximum number of open connections. Further connections wait in the backlog.
     pub connections_max: usize,
-    /// A connection that takes longer for the head of a request is closed, an idle one too: one without an
-    /// open call for so long.
+    /// The timeout for reading request headers. A connection with no request in flight for this long is also closed.
     pub header_read_timeout: Duration,
-    /// A body that takes longer to arrive is refused.
+    /// The timeout for receiving a request body.
     pub body_timeout: Duration,
-    /// Streams of one HTTP/2 connection.
+    /// The maximum number of concurrent streams per HTTP/2 connection.
     pub streams_max: u32,
-    /// Requests that are under way at shutdown have this long to end.
+    /// The time that requests in flight have to finish at shutdown.
     pub shutdown_grace: Duration,
-    /// Origins whose pages may do what programs may, as a browser writes them; `*`: all.
+    /// The allowed CORS origins, as browsers send them. `*` allows all.
     pub origins: Vec<String>,
-    /// Plain, or through TLS.
+    /// Accepts plaintext or TLS connections.
     pub door: Door,
-    /// Of etcd's API.
+    /// Options of the etcd API.
     pub etcd: EtcdOptions,
 }
 
@@ -68,7 +67,7 @@ impl Default for HttpOptions {
             connections_max: 10_000,
             header_read_timeout: Duration::from_secs(75),
             body_timeout: Duration::from_secs(30),
-            // Calls that wait for a lock have one each, and who holds it needs another one to release it.
+            // Each lock waiter occupies a stream, and the holder needs another one to release the lock.
             streams_max: 100_000,
             shutdown_grace: Duration::from_secs(10),
             origins: Vec::new(),
@@ -78,9 +77,9 @@ impl Default for HttpOptions {
     }
 }
 
-/// Serves until `shutdown`; returns when the last connection has ended.
+/// Serves until `shutdown` is cancelled, and returns when the last connection has closed.
 ///
-/// Boxed, so that all of the API is compiled in this crate, and not in each one that calls it.
+/// The future is boxed so that the API is compiled once, in this crate, rather than in every caller.
 pub fn serve(
     listener: TcpListener,
     router: Frontend,
@@ -108,8 +107,8 @@ async fn accept_all(
         open.increment(1.0);
         let (server, options) = (server.clone(), options.clone());
         let open = open.clone();
-        // Tokens of its own: asking the shared ones at every wake-up would meet all other
-        // connections at their locks.
+        // Use child tokens: polling the shared ones at every wakeup would contend with all other connections on their
+        // locks.
         let ends = (shutdown.child_token(), grace_ended.child_token());
         tasks.spawn(async move {
             serve_connection((stream, address), &server, &options, ends).await;
@@ -125,7 +124,7 @@ async fn accept_all(
         match accepted {
             Ok(accepted) => serve(accepted),
             Err(error) => {
-                // Usually: out of file descriptors. Others are being closed meanwhile.
+                // Usually the process is out of file descriptors. Back off while other connections close.
                 tracing::warn!(%error, "cannot accept a client connection");
                 sleep(Duration::from_millis(50)).await;
             }
@@ -138,8 +137,8 @@ async fn accept_all(
     tasks.wait().await;
 }
 
-/// At shutdown, a new connection has this long to send its first request. A client can repeat a write after a refused
-/// connection, but not after a reset one.
+/// The time that a new connection has to send its first request at shutdown. A client can safely retry a write after a
+/// refused connection, but not after a reset.
 const FIRST_REQUEST_GRACE: Duration = Duration::from_millis(250);
 
 type Accepted = (TcpStream, SocketAddr, OwnedSemaphorePermit);
@@ -158,7 +157,7 @@ fn close(listener: TcpListener, permits: &Arc<Semaphore>) -> Vec<Accepted> {
     std::iter::from_fn(next).collect()
 }
 
-/// A permit first, so that the limit holds before anything is spent on a connection.
+/// Accepts a connection. The permit is acquired first, so connections beyond the limit consume no resources.
 pub(crate) async fn accept(
     listener: &TcpListener,
     permits: &Arc<Semaphore>,
@@ -167,7 +166,7 @@ pub(crate) async fn accept(
     let permit = permit.map_err(|_| io::Error::other("the server is closed"))?;
     let (stream, address) = listener.accept().await?;
     stream.set_nodelay(true)?;
-    // Nothing is written to a watch that has nothing to tell, so its client's machine could be gone for ever.
+    // An idle watch writes nothing, so only TCP keepalive detects that the client's machine is gone.
     sockopt::set_socket_keepalive(&stream, true)?;
     #[cfg(target_os = "linux")]
     {
@@ -177,19 +176,19 @@ pub(crate) async fn accept(
     Ok((stream, address, permit))
 }
 
-/// Lets a client in, who has so long to come through the door; `None`: it isn't in.
+/// Performs the TLS handshake, if any, within the timeout. Returns `None` on failure, timeout or shutdown.
 pub(crate) async fn enter(
     (stream, address): (TcpStream, SocketAddr),
     (door, patience): (&Door, Duration),
     shutdown: &CancellationToken,
 ) -> Option<(Stream, Peer)> {
     let entered = tokio::select! {
-        // First: whoever is in by then is served.
+        // Poll the handshake first, so that a client that has completed it is served.
         biased;
         entered = timeout(patience, door.enter(stream)) => entered,
         () = shutdown.cancelled() => return None,
     };
-    // The door logs a failed handshake.
+    // The acceptor logs a failed handshake.
     let stream = entered.ok()?.ok()?;
     let peer = Peer {
         address,

@@ -1,4 +1,4 @@
-//! The port: who comes is let in under a limit.
+//! The listener, which accepts connections up to a limit.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,9 +16,9 @@ use tokio_util::task::TaskTracker;
 
 use crate::serve::{accept, enter};
 
-/// Serves until `shutdown`; returns when the last connection has ended.
+/// Serves until `shutdown` is cancelled, and returns when the last connection has closed.
 ///
-/// Boxed, so that it is compiled in this crate, and not in each one that calls it.
+/// The future is boxed so that it is compiled in this crate and not in each calling crate.
 pub fn serve(
     listener: TcpListener,
     frontend: Frontend,
@@ -56,8 +56,8 @@ async fn accept_all(
                 });
             }
             Err(error) => {
-                // Usually: out of file descriptors. Others are being closed meanwhile.
-                tracing::warn!(%error, "cannot accept a client of ZooKeeper's protocol");
+                // The usual cause is running out of file descriptors, so wait for other connections to close.
+                tracing::warn!(%error, "failed to accept a ZooKeeper connection");
                 sleep(Duration::from_millis(50)).await;
             }
         }

@@ -2,10 +2,10 @@
 //!
 //! | route | |
 //! |---|---|
-//! | `GET /v1/auth` | whether rights are checked, and who asks |
-//! | `PUT /v1/auth` | has them checked from now on, or not |
-//! | `POST /v1/auth/token` | a token for a name and a password |
-//! | `POST`, `DELETE /v1/auth/session` | the same as a cookie, for browsers |
+//! | `GET /v1/auth` | shows whether authentication is enabled, and the caller's identity |
+//! | `PUT /v1/auth` | enables or disables authentication |
+//! | `POST /v1/auth/token` | exchanges a user name and password for a token |
+//! | `POST`, `DELETE /v1/auth/session` | sets or clears a session cookie, for browsers |
 //! | `GET /v1/users`, `GET`, `PUT`, `DELETE /v1/users/{user}` | users |
 //! | `GET /v1/roles`, `GET`, `PUT`, `DELETE /v1/roles/{role}` | roles |
 
@@ -34,10 +34,10 @@ use super::payload::Payload;
 use super::problem::{Code, Problem, invalid};
 use super::reply::{self, Answer};
 
-/// A browser forgets who signed in after so long.
+/// The lifetime of the session cookie, in seconds.
 const SESSION_S: u64 = 12 * 3600;
 
-/// A name and a password.
+/// A user name and a password.
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct SignIn {
@@ -48,22 +48,22 @@ struct SignIn {
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct Switch {
-    /// Whether rights are checked.
+    /// Whether authentication is enabled.
     enabled: bool,
 }
 
-/// A user as it is to be; what isn't given stays.
+/// The desired state of a user. Omitted fields keep their values.
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "UserSet")]
 struct WantedUser {
-    /// Without one the user comes with a certificate.
+    /// The password. A user without a password authenticates with a client certificate.
     password: Option<String>,
-    /// All of them.
+    /// The complete list of the user's roles.
     roles: Option<Vec<String>>,
 }
 
-/// A role as it is to be.
+/// The desired state of a role.
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "RoleSet")]
@@ -85,20 +85,20 @@ enum Privilege {
     Compact,
 }
 
-/// The most that each user with the role gets at one node; without a number, as much as there is.
+/// Per-node limits for each user with this role. An omitted field means unlimited.
 #[derive(Default, serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(inline)]
 struct WantedLimits {
-    /// Requests a second.
+    /// The maximum number of requests per second.
     requests_per_s: Option<u32>,
-    /// Open watches.
+    /// The maximum number of open watches.
     watches: Option<u32>,
-    /// Leases that live.
+    /// The maximum number of live leases.
     leases: Option<u32>,
 }
 
-/// What the role may do besides; each includes those before it.
+/// The role's level of cluster privileges. Each level includes the previous ones.
 #[derive(Default, serde::Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[schemars(inline)]
@@ -110,7 +110,7 @@ enum WantedDuty {
     Admin,
 }
 
-/// Answers all of them.
+/// Handles the authentication, user and role routes.
 pub(super) async fn handle(
     router: &Frontend,
     parts: &Parts,
@@ -200,7 +200,7 @@ async fn token(
 ) -> Result<(String, u64), Problem> {
     let SignIn { user, password } = body::parse(&payload.read().await?)?;
     let token = router.sign_in(&user, &password, deadline).await?;
-    token.ok_or_else(|| Problem::new(Code::NotGuarded, "nobody has to sign in here"))
+    token.ok_or_else(|| Problem::new(Code::NotGuarded, "authentication is not enabled"))
 }
 
 async fn sign_in(
@@ -224,13 +224,13 @@ async fn open_session(
     with_cookie(json_of(&json!({ "expires": expires })), &cookie)
 }
 
-/// In the extensions of a request that came through TLS.
+/// A request extension that marks requests received over TLS.
 #[derive(Clone, Copy)]
 pub(super) struct Encrypted;
 
 fn with_cookie(mut answer: Answer, cookie: &str) -> Result<Answer, Problem> {
     let cookie = HeaderValue::from_str(cookie);
-    let cookie = cookie.map_err(|_| invalid("the token fits into no header"))?;
+    let cookie = cookie.map_err(|_| invalid("the token is not a valid header value"))?;
     answer.headers_mut().insert(SET_COOKIE, cookie);
     Ok(answer)
 }
@@ -378,7 +378,7 @@ fn shown_role(known: &Known, name: &str) -> Result<Answer, Problem> {
     Ok(json_of(&role(name, &found)))
 }
 
-/// The role `root` needs no record.
+/// Looks up a role. The `root` role exists even without a record.
 fn role_of(accounts: &Accounts, name: &str) -> Option<Role> {
     let bare = || (name == ROOT).then(Role::default);
     accounts.role(name).cloned().or_else(bare)
@@ -422,7 +422,7 @@ fn word_of(duty: Duty) -> &'static str {
     }
 }
 
-/// Nobody keeps it: what it says is for one reader.
+/// Returns a JSON response that must not be cached, because it is specific to the caller.
 fn json_of(body: &Value) -> Answer {
     let mut answer = reply::json(StatusCode::OK, body.to_string().into_bytes());
     let headers = answer.headers_mut();

@@ -1,10 +1,10 @@
-//! All that the store holds, for backups, and the way back. What a backup looks like is the business of `caucus backup`.
+//! Exports the store's contents for backups, and restores them. The backup file format belongs to `caucus backup`.
 //!
 //! | route | |
 //! |---|---|
-//! | `GET /v1/backup` | all keys at one revision, or all changes after one |
-//! | `POST /v1/restore/begin` | an empty store, whose revisions go on above those of the backup |
-//! | `POST /v1/restore` | puts and deletes keys as a backup has them |
+//! | `GET /v1/backup` | streams all keys at a revision, or all changes after a revision |
+//! | `POST /v1/restore/begin` | checks that the store is empty and advances its revision past the backup's |
+//! | `POST /v1/restore` | applies the puts and deletes of a backup |
 
 mod contents;
 mod trees;
@@ -38,23 +38,23 @@ use super::problem::{Code, Problem, invalid};
 use super::reply::{self, Answer};
 use super::{body, key};
 
-/// What the node knows of the backups that the cluster makes of itself: as `GET /v1/backups` answers.
+/// Returns the status of the cluster's scheduled backups, as the body of `GET /v1/backups`.
 pub type Backups = Arc<dyn Fn() -> BoxFuture<'static, Result<Value, String>> + Send + Sync>;
 
-/// Entries of one `POST /v1/restore`, in bytes: room for the largest, and for many small ones.
+/// The maximum body size of `POST /v1/restore`. It fits the largest entry, or many small ones.
 const RESTORED_BYTES_MAX: usize = 4 << 20;
-/// Replicas of releases before this format level would give restored keys other versions.
+/// The format level that a restore requires. Older replicas would not preserve the versions of restored keys.
 const LEVEL: u32 = 3;
-/// Numbers of JSON are exact up to here.
+/// The largest integer that JSON numbers represent exactly.
 const REVISION_MAX: u64 = 1 << 53;
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "RestoreBegin")]
 struct Begin {
-    /// Revisions go on above this one, and nobody can read or watch what was before; 0: as they are.
+    /// Advances the revision above this value and compacts all earlier history. 0 leaves the revision unchanged.
     above: u64,
-    /// Only keys with this prefix must not be there yet.
+    /// Only this prefix must be empty, rather than the whole store.
     #[serde(default)]
     prefix: String,
     /// Performs the checks and changes nothing.
@@ -63,9 +63,9 @@ struct Begin {
 }
 
 pub(super) fn operations() -> Vec<Operation> {
-    let entries = "All keys at one revision, or all changes after one";
-    let begin = "Prepares an empty store for what a backup has";
-    let restore = "Puts and deletes keys as a backup has them";
+    let entries = "Streams all keys at a revision, or all changes after a revision";
+    let begin = "Prepares an empty store for a restore";
+    let restore = "Applies the puts and deletes of a backup";
     let saved = fields()
         .texts("backup time kind cluster?")
         .numbers("revision entries bytes stored_bytes")
@@ -74,7 +74,7 @@ pub(super) fn operations() -> Vec<Operation> {
         .texts("place? cluster? failure?")
         .numbers("every_minutes?")
         .list("backups", saved.named("Backup"));
-    let list = "What the cluster has saved of itself";
+    let list = "Lists the cluster's scheduled backups";
     vec![
         openapi::get("list_backups", "/v1/backups", list)
             .gives(200, saved)
@@ -84,7 +84,7 @@ pub(super) fn operations() -> Vec<Operation> {
             .param(
                 "after",
                 openapi::number(),
-                "only what has changed after this revision",
+                "only the changes after this revision",
             )
             .answers_with(200, MEDIA_TYPE, text())
             .fails(&[Code::Compacted, Code::FutureRevision]),
@@ -102,7 +102,7 @@ pub(super) fn operations() -> Vec<Operation> {
     ]
 }
 
-/// `GET /v1/backups`.
+/// Handles `GET /v1/backups`.
 pub(super) async fn list(State(cold): State<Cold>, uri: Uri) -> Answer {
     let answer = async {
         Params::parse(uri.query(), &[])?;
@@ -119,7 +119,7 @@ pub(super) async fn list(State(cold): State<Cold>, uri: Uri) -> Answer {
     }
 }
 
-/// Answers both routes that restore.
+/// Handles both restore routes.
 pub(super) async fn restore(
     router: &Frontend,
     parts: &Parts,
@@ -155,7 +155,9 @@ async fn prepare(
     let asks = Asks::Range(Access::Write, prefix.as_bytes(), &end);
     router.allow(asks, deadline).await?;
     if above > REVISION_MAX {
-        return Err(invalid(format!("revisions go up to {REVISION_MAX}")));
+        return Err(invalid(format!(
+            "the revision must be at most {REVISION_MAX}"
+        )));
     }
     // Child counts and sequence numbers are in other records, which a partial restore would leave wrong.
     if znode::root_of(prefix.as_bytes()).is_some_and(|root| root.len() < prefix.len()) {
@@ -165,8 +167,7 @@ async fn prepare(
     }
     let map = router.map().ok_or_else(no_map)?;
     if map.under_way().level < LEVEL {
-        let why =
-            "some nodes are of a release that can't restore keys: see `caucus cluster upgrade`";
+        let why = "some nodes run a release that cannot restore keys; see `caucus cluster upgrade`";
         return Err(Problem::new(Code::MixedVersions, why));
     }
     let there = Listing {
@@ -179,7 +180,7 @@ async fn prepare(
     let page = router.list(&there, Revision(0), deadline).await?;
     if let Some(first) = page.items.first() {
         let first = String::from_utf8_lossy(&first.key);
-        let why = format!("there are keys already, such as `{first}`");
+        let why = format!("the destination already contains keys, such as `{first}`");
         return Err(Problem::new(Code::Exists, why));
     }
     let mut revision = page.revision;
@@ -189,7 +190,7 @@ async fn prepare(
     if above > 0 && !dry_run {
         revision = router.skip_to(Revision(above), deadline).await?;
         match router.compact(revision, deadline).await {
-            // Somebody has begun before, and it came to nothing.
+            // An earlier, unfinished restore has already compacted this revision.
             Err(error) if matches!(error.reason, Reason::Compacted { .. }) => {}
             done => done?,
         }
@@ -199,7 +200,7 @@ async fn prepare(
     }))
 }
 
-/// No key may be among them twice: they are written all at once.
+/// Writes the entries of one request. They are written concurrently, so keys must be unique.
 async fn put_all(
     router: &Frontend,
     payload: &mut Payload,
@@ -221,21 +222,21 @@ async fn put_all(
                 ..Write::default()
             },
             Some(Kind::Lease(_) | Kind::End(_) | Kind::Failed(_)) | None => {
-                return Err(invalid("only keys can be restored here"));
+                return Err(invalid("this route restores only keys"));
             }
         };
         match &write.action {
-            // Its group has to hear of the lease first.
+            // The key's group must learn of the lease first, so this write cannot be batched.
             Some(WriteAction::Put(put)) if put.lease != 0 => leased.push(write),
             _ => ops.push(Op::Write(write)),
         }
     }
     if !arrived.is_empty() {
-        return Err(invalid("the last entry isn't whole"));
+        return Err(invalid("the last entry is truncated"));
     }
     let count = ops.len() + leased.len() + trees.len();
     trees.write(router, deadline).await?;
-    // In their order: it says who is first in a queue.
+    // Write sequentially, because the order determines the positions in lock queues.
     let of_leases = async {
         for write in leased {
             router.write(write, None, deadline).await?;
@@ -257,7 +258,7 @@ fn put_of(item: Item) -> Result<Write, Problem> {
     if record.value.len() > limits::VALUE_BYTES_MAX {
         let key = String::from_utf8_lossy(&item.key[..item.key.len().min(limits::KEY_BYTES_MAX)]);
         let (bytes, limit) = (record.value.len(), limits::VALUE_BYTES_MAX);
-        let why = format!("the value of `{key}` has {bytes} bytes, and the limit is {limit}");
+        let why = format!("the value of `{key}` is {bytes} bytes; the limit is {limit}");
         return Err(Problem::new(Code::ValueTooLarge, why));
     }
     let put = Put {

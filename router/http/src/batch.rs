@@ -1,4 +1,4 @@
-//! Many operations in one request: `POST /v1/batch`. Each is answered on its own.
+//! `POST /v1/batch`: many independent operations in one request, each with its own result.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -52,7 +52,7 @@ struct PutBody<'a> {
     key: Option<Text<'a>>,
     #[serde(borrow, default)]
     key64: Option<Text<'a>>,
-    /// `null` is a value too.
+    /// The value. `null` is a valid value.
     #[serde(borrow, default, deserialize_with = "given")]
     value: Option<&'a RawValue>,
     #[serde(borrow, default)]
@@ -87,8 +87,7 @@ struct DeleteBody<'a> {
     if_revision: Option<u64>,
 }
 
-/// A string that stays in the request's buffer unless it has escapes. (`Option<Cow<str>>` always
-/// copies.)
+/// A string that borrows from the request buffer unless it contains escapes. (`Option<Cow<str>>` always copies.)
 pub(crate) struct Text<'a>(pub(crate) Cow<'a, str>);
 
 impl schemars::JsonSchema for Text<'_> {
@@ -125,7 +124,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for Text<'a> {
 }
 
 impl Text<'_> {
-    /// Shares `body`, which this was read from, unless it was copied.
+    /// Converts to `Bytes`. A borrowed string shares `body`, the buffer that it was parsed from.
     pub(crate) fn bytes(self, body: &Bytes) -> Bytes {
         match self.0 {
             Cow::Borrowed(text) => body.slice_ref(text.as_bytes()),
@@ -134,7 +133,7 @@ impl Text<'_> {
     }
 }
 
-/// A question, to answer in its words.
+/// The details of an operation that are needed to format its result.
 struct Asked {
     key: Bytes,
     is_put: bool,
@@ -158,7 +157,7 @@ pub(super) fn operations() -> Vec<Operation> {
     let done = fields()
         .list("results", result.named("BatchResult"))
         .numbers("revision");
-    let summary = "Many operations, each answered on its own";
+    let summary = "Executes many independent operations";
     vec![
         openapi::post("batch", "/v1/batch", summary)
             .query(TIMEOUT)
@@ -173,7 +172,7 @@ pub(super) fn operations() -> Vec<Operation> {
     ]
 }
 
-/// Answers a batch.
+/// Handles `POST /v1/batch`.
 pub(crate) async fn handle(
     router: &Frontend,
     parts: &Parts,
@@ -206,7 +205,10 @@ pub(crate) async fn handle(
     json::array(object.field("results"), plan, |out, asked| {
         let written = asked.and_then(|asked| match answers.next() {
             Some(answer) => write_answer(out, &asked, answer?, &mut highest),
-            None => Err(Problem::new(Code::Unavailable, "the answer is missing")),
+            None => Err(Problem::new(
+                Code::Unavailable,
+                "the operation returned no result",
+            )),
         });
         if let Err(problem) = written {
             let mut result = Object::begin(out);
@@ -229,7 +231,7 @@ fn parse(body: &Bytes) -> Result<Vec<OpBody<'_>>, Problem> {
     if parsed.operations.len() > BATCH_OPERATIONS_MAX {
         return Err(Problem::new(
             Code::TooManyOperations,
-            format!("a batch has at most {BATCH_OPERATIONS_MAX} operations"),
+            format!("a batch is limited to {BATCH_OPERATIONS_MAX} operations"),
         ));
     }
     Ok(parsed.operations)
@@ -262,7 +264,7 @@ fn put_of(put: PutBody<'_>, body: &Bytes) -> Result<(Asked, Op), Problem> {
         (Some(_), true) => {
             return Err(Problem::new(
                 Code::MalformedIfMatch,
-                "a put has if_revision or if_absent, not both",
+                "`if_revision` and `if_absent` are mutually exclusive",
             ));
         }
     };
@@ -282,7 +284,7 @@ pub(crate) fn key_of(
         (None, Some(key64)) => key::from_base64(key64.0.as_bytes()),
         (Some(_), Some(_)) | (None, None) => Err(Problem::new(
             Code::KeyEmpty,
-            "an operation has one of key and key64",
+            "an operation needs exactly one of `key` and `key64`",
         )),
     }
 }

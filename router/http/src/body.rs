@@ -1,20 +1,20 @@
-//! Request bodies that are JSON: what is wrong with one is told with the name of the field and what it takes.
+//! Parses JSON request bodies. Errors name the field and the expected type.
 
 use serde::de::{Deserialize, Deserializer};
 
 use super::explain::explain;
 use super::problem::{Code, Problem};
 
-/// A mark that some editors begin a file with. It says nothing, and isn't JSON.
+/// The UTF-8 byte order mark (BOM), which some editors write. It is not valid JSON.
 const MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// Reads a body; strings and raw values stay in it.
+/// Parses a body, borrowing strings and raw values from it.
 pub(crate) fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Problem> {
     let text = text(body).map_err(|why| malformed(format!("the body is {why}")))?;
     serde_json::from_str(text).map_err(|error| malformed(explain(text, &error)))
 }
 
-/// The same where every field has a default: nothing, or `null`, is the empty object.
+/// Parses a body whose fields all have defaults. An empty body or `null` counts as `{}`.
 pub(crate) fn parse_any<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Problem> {
     match body.trim_ascii() {
         b"" | b"null" => parse(b"{}"),
@@ -26,23 +26,24 @@ fn malformed(why: String) -> Problem {
     Problem::new(Code::MalformedJson, why)
 }
 
-/// JSON without the mark that some editors begin it with.
+/// Strips a leading BOM.
 pub(crate) fn unmarked(json: &[u8]) -> &[u8] {
     json.strip_prefix(MARK).unwrap_or(json)
 }
 
-/// JSON as text, which it is by RFC 8259, 8.1; or why it is none.
+/// Decodes JSON as UTF-8, as RFC 8259, section 8.1 requires. The error describes the invalid encoding.
 pub(crate) fn text(json: &[u8]) -> Result<&str, String> {
     std::str::from_utf8(unmarked(json)).map_err(|error| {
         let hint = match json {
-            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => ": it begins as UTF-16 does",
+            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => "; it starts with a UTF-16 byte order mark",
             _ => "",
         };
         format!("not UTF-8 from byte {} on{hint}", error.valid_up_to())
     })
 }
 
-/// For `deserialize_with` beside `default`: `null` is as good as no word. Go writes an empty list so.
+/// Treats `null` like an omitted field; use it as `deserialize_with` together with `default`. Go encodes an empty list
+/// as `null`.
 pub(crate) fn or_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,
@@ -62,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn null_is_no_word() {
+    fn null_is_treated_as_omitted() {
         let none = Asked { tags: Vec::new() };
         for body in ["{}", r#"{"tags": null}"#, "\u{feff}{}", "", " null\r\n"] {
             assert_eq!(
@@ -75,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_is_no_text_is_refused_with_the_cause() {
+    fn a_non_utf8_body_is_rejected_with_the_cause() {
         for (body, cause) in [
             (
                 &b"{\"tags\": [\"Z\xfcrich\"]}"[..],
@@ -83,7 +84,7 @@ mod tests {
             ),
             (b"\xff\xfe{\0}\0", "UTF-16"),
         ] {
-            let problem = parse::<Asked>(body).expect_err("it is no text");
+            let problem = parse::<Asked>(body).expect_err("the body is not UTF-8");
             let mut shown = Vec::new();
             problem.write_json(&mut shown);
             let shown = String::from_utf8(shown).expect("JSON");

@@ -1,4 +1,4 @@
-//! One call of a recipe.
+//! Request context and parsing helpers for recipe handlers.
 
 use std::time::Duration;
 
@@ -17,27 +17,27 @@ use crate::payload::Payload;
 use crate::problem::{Code, Problem, invalid};
 use crate::{body, idempotency};
 
-/// The longest name of a lock, a counter, a topic, …
+/// The maximum length of the name of a lock, counter, topic or other recipe object.
 const NAME_BYTES_MAX: usize = 255;
 
-/// The parameters of most calls.
+/// The query parameters of most routes.
 pub(crate) const TIMEOUT: &[&str] = &["timeout"];
 
-/// The longest wait of one call, in seconds.
+/// The maximum wait of one request, in seconds.
 pub(crate) const WAIT_S_MAX: f64 = 3600.0;
 
-/// A call of a recipe.
+/// A request to a recipe.
 pub(crate) struct Call<'a> {
     pub(crate) router: &'a Frontend,
     pub(crate) parts: &'a Parts,
     pub(crate) payload: &'a mut Payload,
-    /// The rest of the path after the recipe's name, not decoded yet.
+    /// The rest of the path after the recipe's name, still percent-encoded.
     pub(crate) rest: &'a str,
     pub(crate) shutdown: &'a CancellationToken,
 }
 
 impl<'a> Call<'a> {
-    /// The segments of the path after the recipe's name; a `/` at the end means nothing.
+    /// Returns the path segments after the recipe's name. A trailing `/` is ignored.
     pub(crate) fn segments(&self) -> Vec<&'a str> {
         let rest = self.rest.strip_suffix('/').unwrap_or(self.rest);
         match rest {
@@ -46,7 +46,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Whether a parameter is there, whatever its value.
+    /// Whether a query parameter is present, with any value.
     pub(crate) fn asks(&self, name: &str) -> bool {
         let mut pairs = self.parts.uri.query().unwrap_or_default().split('&');
         pairs.any(|pair| pair.split('=').next() == Some(name))
@@ -64,13 +64,13 @@ impl<'a> Call<'a> {
         Ok(Instant::now() + params.timeout(self.parts, self.router.options())?)
     }
 
-    /// The body, which is JSON; none is the empty object.
+    /// Parses the JSON body. An empty body counts as `{}`.
     pub(crate) async fn json<T: DeserializeOwned>(&mut self) -> Result<(T, Bytes), Problem> {
         let body = self.payload.read().await?;
         Ok((body::parse_any(&body)?, body))
     }
 
-    /// The body of a `POST` that has no parameter but `timeout`, as JSON and as it came; and the deadline.
+    /// Parses a `POST` whose only query parameter is `timeout`. Returns the parsed body, the raw body and the deadline.
     pub(crate) async fn post<T: DeserializeOwned>(
         &mut self,
     ) -> Result<(T, Bytes, Instant), Problem> {
@@ -80,7 +80,7 @@ impl<'a> Call<'a> {
         Ok((asked, body, deadline))
     }
 
-    /// The client's name of the request, which asks for `body` at this path.
+    /// Returns the request's idempotency key, scoped to its method and path, with `body` as its content.
     pub(crate) fn idempotency_key(&self, body: &[u8]) -> Result<Option<IdempotencyKey>, Problem> {
         let scope = [
             self.parts.method.as_str().as_bytes(),
@@ -89,7 +89,7 @@ impl<'a> Call<'a> {
         idempotency::name(self.parts, &scope, &[body])
     }
 
-    /// Refuses other methods.
+    /// Rejects all other methods.
     pub(crate) fn only(&self, method: &Method, allowed: &'static str) -> Result<(), Problem> {
         match self.method() == method {
             true => Ok(()),
@@ -103,25 +103,25 @@ impl<'a> Call<'a> {
     }
 }
 
-/// The time to wait, in seconds.
+/// Validates a wait time given in seconds.
 pub(crate) fn wait(seconds: f64) -> Result<Duration, Problem> {
     let allowed = (0.0..=WAIT_S_MAX).contains(&seconds);
     let wait = Duration::try_from_secs_f64(seconds).ok();
     wait.filter(|_| allowed).ok_or_else(|| {
         invalid(format!(
-            "`wait` is a number of seconds from 0 to {WAIT_S_MAX}"
+            "`wait` must be a number of seconds from 0 to {WAIT_S_MAX}"
         ))
     })
 }
 
-/// The name in a segment of a path.
+/// Decodes and validates the name in a path segment.
 pub(crate) fn name(segment: &str) -> Result<String, Problem> {
     let name = percent_decode(segment)?;
     check_name(&String::from_utf8_lossy(&name))?;
     String::from_utf8(name.into_owned()).map_err(|_| bad_name())
 }
 
-/// Whether a name can be one.
+/// Validates a name.
 pub(crate) fn check_name(name: &str) -> Result<(), Problem> {
     let allowed = (1..=NAME_BYTES_MAX).contains(&name.len());
     match allowed && !name.bytes().any(|byte| byte.is_ascii_control()) {
@@ -133,6 +133,6 @@ pub(crate) fn check_name(name: &str) -> Result<(), Problem> {
 fn bad_name() -> Problem {
     Problem::new(
         Code::BadName,
-        format!("a name is UTF-8 of 1 to {NAME_BYTES_MAX} bytes without control characters"),
+        format!("a name must be 1 to {NAME_BYTES_MAX} bytes of UTF-8 without control characters"),
     )
 }

@@ -1,4 +1,4 @@
-//! `POST /v1/kv/{key}/increment` and `/append`: a key's next value made of its old one, at one revision.
+//! `POST /v1/kv/{key}/increment` and `/append`: atomic read-modify-write of a value.
 
 use bytes::Bytes;
 use caucus_access::Frontend;
@@ -18,7 +18,7 @@ use super::problem::{Code, Problem};
 use super::reply::{self, Answer};
 use super::{body, idempotency, key, kv, txn};
 
-/// A way to change a value.
+/// The kind of in-place update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum How {
     Increment,
@@ -28,7 +28,7 @@ enum How {
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct IncrementBody {
-    /// 1 if it is missing.
+    /// The amount to add. Defaults to 1.
     #[serde(default)]
     by: Option<i64>,
 }
@@ -43,12 +43,12 @@ pub(super) fn operations() -> Vec<Operation> {
     };
     let (increment, append) = ("/v1/kv/{key}/increment", "/v1/kv/{key}/append");
     vec![
-        change("increment_key", increment, "Adds to an integer").takes::<IncrementBody>(),
+        change("increment_key", increment, "Increments an integer value").takes::<IncrementBody>(),
         change("append_to_key", append, "Appends the body to a value").takes_value(),
     ]
 }
 
-/// Answers a change of one key. `path` is what follows `/v1/kv/`.
+/// Handles an in-place update. `path` is the part after `/v1/kv/`.
 pub(super) async fn handle(
     router: &Frontend,
     parts: &Parts,
@@ -84,7 +84,7 @@ async fn change(
         Some(TxnOpAnswer::Changed(changed)) => changed.record,
         Some(_) | None => None,
     };
-    // Asked again so late that what it made is compacted: it was done all the same.
+    // On a late retry the resulting record may be compacted. The update was still applied.
     let record = changed.unwrap_or_else(|| Record {
         mod_revision: done.revision,
         ..Record::default()

@@ -23,7 +23,7 @@ struct CompactBody {
     /// Discards history up to this revision. A request has either this field or `keep_seconds`.
     #[schemars(range(min = 1))]
     revision: Option<u64>,
-    /// Discards only history that is older than this.
+    /// Discards only history that is older than this number of seconds.
     keep_seconds: Option<u64>,
 }
 
@@ -44,7 +44,7 @@ pub(super) fn operations() -> Vec<Operation> {
     ]
 }
 
-/// Answers when every group has it in its log: no read below the revision succeeds any more.
+/// Responds once every group has logged the compaction, so that reads below the revision fail from then on.
 pub(super) async fn handle(
     router: &Frontend,
     parts: &Parts,
@@ -58,7 +58,7 @@ pub(super) async fn handle(
     let body = payload.read().await?;
     let asked: CompactBody = body::parse(&body)?;
     match (asked.revision, asked.keep_seconds) {
-        (Some(0), None) => Err(invalid("the revision is 1 or above")),
+        (Some(0), None) => Err(invalid("the revision must be at least 1")),
         (Some(revision), None) => {
             router.compact(Revision(revision), deadline).await?;
             Ok(reply::object(StatusCode::OK, |object| {
@@ -66,7 +66,9 @@ pub(super) async fn handle(
             }))
         }
         (None, Some(seconds)) => by_age(router, seconds, deadline).await,
-        (Some(_), Some(_)) => Err(invalid("`revision` and `keep_seconds` exclude each other")),
+        (Some(_), Some(_)) => Err(invalid(
+            "`revision` and `keep_seconds` are mutually exclusive",
+        )),
         (None, None) => Err(Problem::new(
             Code::MalformedJson,
             "missing field `revision` or `keep_seconds`",

@@ -1,5 +1,5 @@
-//! Conditional requests (RFC 9110, 13.1): an ETag of ours is a revision in quotes. Any other one is somebody else's,
-//! such as a proxy's that has compressed an answer, and is never that of what is there.
+//! Conditional requests (RFC 9110, section 13.1). A Caucus ETag is a revision in quotes. Any other ETag, such as one
+//! from a compressing proxy, never matches.
 
 use caucus_api::ConditionKind;
 use caucus_api::limits::CONDITION_REVISIONS_MAX;
@@ -25,7 +25,7 @@ impl Tags {
     }
 }
 
-/// The condition of a write.
+/// Parses the condition of a write.
 pub(crate) fn of_write(headers: &HeaderMap) -> Result<Option<Condition>, Problem> {
     let kind = match (
         tags(headers, &IF_MATCH, false)?,
@@ -43,14 +43,14 @@ pub(crate) fn of_write(headers: &HeaderMap) -> Result<Option<Condition>, Problem
         (Some(_), Some(_)) => {
             return Err(Problem::new(
                 Code::MalformedIfMatch,
-                "a request has If-Match or If-None-Match, not both",
+                "If-Match and If-None-Match are mutually exclusive",
             ));
         }
     };
     Ok(Some(Condition { kind: Some(kind) }))
 }
 
-/// The word of a read's conditions about the record that it found.
+/// The result of evaluating a read's preconditions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Answer,
@@ -58,7 +58,7 @@ pub(crate) enum Verdict {
     Failed,
 }
 
-/// The conditions of a read.
+/// The preconditions of a read.
 #[derive(Debug)]
 pub(crate) struct OfRead {
     matches: Option<Tags>,
@@ -73,7 +73,7 @@ impl OfRead {
         })
     }
 
-    /// `revision`: of the record, if there is one.
+    /// Evaluates the preconditions against the key's revision, which is `None` if the key does not exist.
     pub(crate) fn judge(&self, revision: Option<u64>) -> Verdict {
         let holds = |tags: &Tags| revision.is_some_and(|revision| tags.hold(revision));
         if self.matches.as_ref().is_some_and(|tags| !holds(tags)) {
@@ -86,7 +86,7 @@ impl OfRead {
     }
 }
 
-/// `weak`: weak ETags are compared by their revision too; else they are none that is there.
+/// Parses an ETag list header. Weak ETags match by revision if `weak` is set, and never match otherwise.
 fn tags(headers: &HeaderMap, name: &HeaderName, weak: bool) -> Result<Option<Tags>, Problem> {
     if !headers.contains_key(name) {
         return Ok(None);
@@ -121,20 +121,20 @@ fn tags(headers: &HeaderMap, name: &HeaderName, weak: bool) -> Result<Option<Tag
     if count > CONDITION_REVISIONS_MAX {
         return Err(Problem::new(
             Code::MalformedIfMatch,
-            format!("{name} takes at most {CONDITION_REVISIONS_MAX} ETags"),
+            format!("{name} accepts at most {CONDITION_REVISIONS_MAX} ETags"),
         ));
     }
     Ok(Some(Tags::Revisions(revisions)))
 }
 
-/// An ETag, whoever made it.
+/// An ETag of any origin.
 struct Tag<'a> {
     is_weak: bool,
     opaque: &'a [u8],
 }
 
 impl Tag<'_> {
-    /// The revision, if it is one of ours: they are compared letter by letter, so `07` isn't 7.
+    /// Returns the revision if this is a Caucus ETag. ETags are compared bytewise, so `07` is not 7.
     fn revision(&self) -> Option<u64> {
         let digits = self.opaque;
         let plain =
@@ -144,7 +144,7 @@ impl Tag<'_> {
     }
 }
 
-/// The ETag at the begin of a list, and what follows it.
+/// Splits the first ETag off a list.
 fn next_tag(list: &[u8]) -> Option<(Tag<'_>, &[u8])> {
     let (is_weak, rest) = match list.strip_prefix(b"W/") {
         Some(rest) => (true, rest),
@@ -163,7 +163,7 @@ fn malformed(name: &HeaderName, found: &[u8]) -> Problem {
     Problem::new(
         Code::MalformedIfMatch,
         format!(
-            "{name} takes * or ETags, which stand in double quotes, such as \"42\", \"43\"; found: {found}"
+            "{name} must be * or ETags in double quotes, such as \"42\", \"43\"; found: {found}"
         ),
     )
 }
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn writes() {
+    fn write_conditions_are_parsed() {
         let kind = |kind| Ok(Some(Condition { kind: Some(kind) }));
         let is = |revisions: &[u64]| {
             kind(ConditionKind::RevisionIs(Revisions {
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn reads() {
+    fn read_preconditions_are_evaluated() {
         let judge = |name: HeaderName, value: &'static str, revision| {
             let mut headers = HeaderMap::new();
             headers.insert(name, HeaderValue::from_static(value));

@@ -91,11 +91,12 @@ fn builder(options: &ServerOptions) -> Builder<TokioExecutor> {
         .timer(TokioTimer::new())
         .max_concurrent_streams(options.streams_max)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        // All calls of a client can time out during one pause of this node. By default h2 closes the connection after 20
-        // such resets, and after 1,024 stream errors in the connection's lifetime, such as late data for a refused call.
+        // All calls of a client can time out during one pause of this node. By default h2 closes the connection after
+        // 20 such resets, and after 1,024 stream errors in the connection's lifetime, such as late data for a rejected
+        // call.
         .max_pending_accept_reset_streams(options.streams_max as usize)
         .max_local_error_reset_streams(options.streams_max as usize)
-        // The longest key, each byte of it escaped, twice: itself and in a cursor.
+        // The limit fits the longest key twice, fully escaped: once itself and once in a cursor.
         .max_header_list_size(wire::HEADERS_BYTES_MAX)
         .keep_alive_interval(options.header_read_timeout);
     builder
@@ -116,10 +117,10 @@ async fn serve_connection(
         let (front, peer, call) = (front.clone(), peer.clone(), calls.begin());
         async move {
             let is_old = request.version() < Version::HTTP_2;
-            // In a place of its own in memory: HTTP/2 moves what is around it several times before it begins.
+            // Boxed because HTTP/2 moves the enclosing future several times before it is polled.
             let mut answer = Box::pin(front.answer(request, &peer)).await;
             if is_old && front.is_leaving() {
-                // Said before the connection is closed, so that no request is on its way by then.
+                // Announce the close in advance, so that no request is in flight when the connection closes.
                 let headers = answer.headers_mut();
                 headers.insert(CONNECTION, HeaderValue::from_static("close"));
             }
@@ -140,7 +141,7 @@ async fn serve_connection(
         () = calls.idle(options.header_read_timeout) => true,
     };
     connection.as_mut().graceful_shutdown();
-    // A large answer may still be on its way to a slow client: it isn't cut.
+    // A large response may still be in transit to a slow client, so let it finish.
     if is_idle && calls.have_begun() {
         tokio::select! {
             biased;
@@ -149,12 +150,12 @@ async fn serve_connection(
         }
     }
     if timeout(options.shutdown_grace, connection).await.is_err() {
-        tracing::debug!("a client connection was cut");
+        tracing::debug!("closing a client connection after the grace period");
     }
 }
 
 fn ended_with(ended: Result<(), Box<dyn std::error::Error + Send + Sync>>) {
     if let Err(error) = ended {
-        tracing::debug!(%error, "a client connection ended");
+        tracing::debug!(%error, "client connection closed with an error");
     }
 }

@@ -1,10 +1,10 @@
-//! Errors of JSON that can be read and isn't what is wanted, in words that name the field.
+//! Error messages that name the field, for well-formed JSON that does not match the expected type.
 
 use std::borrow::Cow;
 
 use serde_json::error::Category;
 
-/// Times, in all bodies.
+/// The fields that hold a duration in seconds, in any request body.
 const SECONDS: &[&str] = &[
     "ttl",
     "wait",
@@ -15,17 +15,17 @@ const SECONDS: &[&str] = &[
     "critical_after",
     "age_seconds_max",
 ];
-/// Letters of what was found that are told.
+/// Limits the input echoed in an error, which is truncated at three times this many characters.
 const FOUND_MAX: usize = 100;
 
-/// An object or a list that a reader is in, and how far.
+/// An enclosing object or array, with the parser's position in it.
 #[derive(Clone, Copy)]
 enum Level<'a> {
     Object(Option<&'a str>),
     List(usize),
 }
 
-/// The fault of `text`: ```ttl`: a whole number of seconds``.
+/// Describes a deserialization error in `text`, with the path of the field and the expected type.
 pub(super) fn explain(text: &str, error: &serde_json::Error) -> String {
     let whole = error.to_string();
     let (line, column) = (error.line(), error.column());
@@ -35,7 +35,7 @@ pub(super) fn explain(text: &str, error: &serde_json::Error) -> String {
     };
     let (mut levels, ended) = reached(text.get(..offset(text, line, column)).unwrap_or_default());
     if said.starts_with("unknown variant") {
-        // It is told after the end of the object if it was its last field.
+        // serde reports this error after the closing brace if the field was the object's last.
         levels.extend(ended);
     }
     let field = levels.iter().rev().find_map(|level| match level {
@@ -66,7 +66,7 @@ fn shortened(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// The place of a line and a column.
+/// Converts a line and column to a byte offset.
 fn offset(text: &str, line: usize, column: usize) -> usize {
     let mut breaks = text.match_indices('\n');
     let start = match line {
@@ -76,8 +76,7 @@ fn offset(text: &str, line: usize, column: usize) -> usize {
     start + column
 }
 
-/// The place of a reader that has read so much of a JSON text; and where it was in what has ended just
-/// now.
+/// Returns the nesting at the end of the JSON prefix `read`, and the object or array that has just closed, if any.
 fn reached(read: &str) -> (Vec<Level<'_>>, Option<Level<'_>>) {
     let (mut levels, mut ended, mut text) = (Vec::new(), None, "");
     let mut rest = read;
@@ -102,7 +101,7 @@ fn reached(read: &str) -> (Vec<Level<'_>>, Option<Level<'_>>) {
     (levels, ended)
 }
 
-/// A string as it is written, and what follows its end.
+/// Splits at the closing quote into the still escaped string and the remaining input.
 fn string(rest: &str) -> (&str, &str) {
     let mut escaped = false;
     let end = rest.find(|letter| {
@@ -129,7 +128,7 @@ fn path(levels: &[Level<'_>]) -> String {
     path
 }
 
-/// The values that a field takes, in words of JSON.
+/// Translates serde's description of the expected type into JSON terms.
 fn wanted<'a>(expected: &'a str, field: &str) -> Cow<'a, str> {
     let wanted = match expected {
         "i64" | "i32" => "a whole number",
@@ -154,7 +153,7 @@ mod tests {
 
     #[derive(Debug, serde::Deserialize)]
     #[serde(deny_unknown_fields)]
-    #[expect(dead_code, reason = "only errors are looked at")]
+    #[expect(dead_code, reason = "the tests only check errors")]
     struct Asked {
         ttl: i64,
         #[serde(default)]
@@ -173,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_field_and_what_it_takes() {
+    fn errors_name_the_field_and_the_expected_type() {
         for (text, expected) in [
             (
                 r#"{"ttl": "10s"}"#,
@@ -221,9 +220,9 @@ mod tests {
     }
 
     #[test]
-    fn long_texts_are_not_told_again() {
+    fn long_input_is_truncated_in_errors() {
         let text = format!(r#"{{"ttl": "{}"}}"#, "é".repeat(100_000));
-        let error = serde_json::from_str::<Asked>(&text).expect_err("no number");
+        let error = serde_json::from_str::<Asked>(&text).expect_err("`ttl` is not a number");
         assert!(explain(&text, &error).len() < 1000);
     }
 }

@@ -1,4 +1,4 @@
-//! Messages of a stream: server-sent events, or lines of JSON. A message is one line, whatever the values in it are.
+//! Stream framing: server-sent events or NDJSON. The JSON of a message is always one line, whatever values it contains.
 
 use std::convert::Infallible;
 use std::io::Write as _;
@@ -20,24 +20,24 @@ use super::problem::{Code, Problem};
 use super::reply;
 use super::stream::{self, NDJSON};
 
-/// Something is sent at least so often, so that whoever is between doesn't take it for dead.
+/// The keepalive interval, which prevents proxies from closing an idle stream.
 pub(crate) const ALIVE: Duration = Duration::from_secs(15);
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
-/// nginx, and others after it, keep an answer back until their buffer is full unless this says `no`.
+/// nginx and compatible proxies buffer a response unless this header is `no`.
 const BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 
-/// The form of messages.
+/// The framing of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Form {
     /// Server-sent events.
     Events,
-    /// A line of JSON each.
+    /// One line of JSON per message.
     Lines,
 }
 
 impl Form {
-    /// As the client wants it.
+    /// Selects the framing from the request's `Accept` header.
     pub(crate) fn asked(parts: &Parts) -> Form {
         match stream::is_asked_for(&parts.headers) {
             true => Form::Lines,
@@ -53,7 +53,7 @@ impl Form {
     }
 }
 
-/// The id of the last message that a client has seen, if it comes back.
+/// Returns the ID of the last message that a reconnecting client received.
 pub(crate) fn last_event_id(parts: &Parts) -> Result<Option<u64>, Problem> {
     let Some(id) = parts.headers.get(LAST_EVENT_ID) else {
         return Ok(None);
@@ -64,16 +64,16 @@ pub(crate) fn last_event_id(parts: &Parts) -> Result<Option<u64>, Problem> {
             let id = id.and_then(|id| id.parse().ok());
             let id = id.filter(|id| *id <= u64::MAX >> 1);
             id.map(Some)
-                .ok_or_else(|| impossible("Last-Event-ID", "the id of a message of this stream"))
+                .ok_or_else(|| impossible("Last-Event-ID", "a message id from this stream"))
         }
     }
 }
 
-/// Gathers messages until they are sent.
+/// Buffers messages until they are sent.
 pub(crate) struct Frames {
     form: Form,
     out: Vec<u8>,
-    /// The last message is among them, or was.
+    /// Whether the final message has been written.
     ended: bool,
 }
 
@@ -86,7 +86,7 @@ impl Frames {
         }
     }
 
-    /// Framed as the client wants it.
+    /// Creates a buffer with the framing that the client requested.
     pub(crate) fn asked(parts: &Parts) -> Frames {
         Frames::new(Form::asked(parts))
     }
@@ -95,7 +95,7 @@ impl Frames {
         self.out.len()
     }
 
-    /// The last message was written.
+    /// Whether the final message has been written.
     pub(crate) fn has_ended(&self) -> bool {
         self.ended
     }
@@ -104,7 +104,7 @@ impl Frames {
         std::mem::take(&mut self.out).into()
     }
 
-    /// One message: a name, an id to come back with, and the fields of its object.
+    /// Writes a message with an event name, an optional ID for resuming, and the given fields.
     pub(crate) fn message(
         &mut self,
         name: &str,
@@ -130,7 +130,7 @@ impl Frames {
         }
     }
 
-    /// Nothing has happened.
+    /// Writes a keepalive.
     fn alive(&mut self) {
         match self.form {
             Form::Events => self.out.extend_from_slice(b": alive\n\n"),
@@ -138,7 +138,7 @@ impl Frames {
         }
     }
 
-    /// The last message, and why it is.
+    /// Writes the final message, with the reason that the stream ends.
     pub(crate) fn end(&mut self, problem: &Problem, more: impl FnOnce(&mut Object<'_>)) {
         self.message("end", None, |object| {
             problem.write_fields(object);
@@ -147,36 +147,36 @@ impl Frames {
         self.ended = true;
     }
 
-    /// The last message: the node goes.
+    /// Writes the final message for a node shutdown.
     fn shut_down(&mut self) {
-        let detail = "this node shuts down; another one goes on from the last id";
+        let detail = "this node is shutting down; resume from the last id on another node";
         self.end(&Problem::new(Code::Unavailable, detail), |_| {});
     }
 }
 
-/// The source of a stream.
+/// A producer of stream messages.
 pub(crate) trait Source: Send + 'static {
-    /// Waits for what comes next and writes it, or nothing if it isn't to be told. An error is the last message, as is
-    /// what [`Frames::end`] has written. Dropped when the client is gone.
+    /// Waits for the next event and writes it, unless it is filtered out. An error or a call to [`Frames::end`] ends
+    /// the stream. The future is dropped when the client disconnects.
     fn next(&mut self, frames: &mut Frames) -> impl Future<Output = Result<(), Problem>> + Send;
 
-    /// Whether it waits for something to happen. Then `next` is dropped now and then to show that the stream lives,
-    /// and called again; nothing may be lost by that.
+    /// Whether the source is waiting for events. If so, `next` is cancelled periodically to send a keepalive and then
+    /// called again, so it must be cancel safe.
     fn waits(&self) -> bool {
         true
     }
 }
 
-/// A stream that is being answered.
+/// The state of a streaming response.
 struct Telling<S> {
     source: S,
     frames: Frames,
-    /// A token of its own: all streams waking at one lock would wait for each other.
+    /// A child token, so that streams do not contend on the lock of a shared one.
     shutdown: CancellationToken,
 }
 
 impl<S: Source> Telling<S> {
-    /// The next bytes.
+    /// Returns the next chunk of the body.
     async fn next(&mut self) -> Bytes {
         let alive = Instant::now() + ALIVE;
         while self.frames.len() == 0 {
@@ -193,7 +193,8 @@ impl<S: Source> Telling<S> {
     }
 }
 
-/// An answer that begins with what is in `frames`, and goes on until its source ends or the node does; as of a revision.
+/// Returns a streaming response that starts with the contents of `frames` and continues until the source ends or the
+/// node shuts down. `revision` sets the `Caucus-Revision` header.
 pub(crate) fn respond(
     frames: Frames,
     revision: Option<Revision>,
@@ -236,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn proxies_keep_nothing_back() {
+    fn proxy_buffering_is_disabled() {
         for form in [Form::Events, Form::Lines] {
             let answer = respond(Frames::new(form), None, &CancellationToken::new(), Silent);
             assert_eq!(answer.headers()["x-accel-buffering"], "no");

@@ -1,4 +1,4 @@
-//! From a request to its handler.
+//! Dispatches requests to their handlers.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -33,7 +33,7 @@ use crate::metrics::HttpMetrics;
 use crate::recipes::Recipe;
 use crate::route::{KEY_PREFIX, Route, route};
 
-/// Answers all requests of all connections.
+/// Dispatches the requests of all connections.
 pub(super) struct Front {
     router: Frontend,
     mounts: Box<dyn Mounts>,
@@ -45,7 +45,7 @@ pub(super) struct Front {
     shutdown: CancellationToken,
 }
 
-/// The state for handlers behind axum.
+/// The shared state of the axum handlers.
 #[derive(Clone)]
 pub(super) struct Cold {
     pub(super) router: Frontend,
@@ -77,7 +77,7 @@ impl Front {
         })
     }
 
-    /// Whether the node is about to stop.
+    /// Whether the node is about to shut down.
     pub(super) fn is_leaving(&self) -> bool {
         self.router.is_leaving()
     }
@@ -110,7 +110,7 @@ impl Front {
         answer
     }
 
-    /// Each kind of request has a place of its own in memory, so that none makes room for the others.
+    /// Boxes each kind of request separately, so that no future is as large as the largest kind.
     fn answer_at<'a>(
         &'a self,
         asked: Asked<'a>,
@@ -118,7 +118,7 @@ impl Front {
         body: Incoming,
     ) -> BoxFuture<'a, Response<Body>> {
         match asked.route {
-            // A page can't speak gRPC without asking first.
+            // No origin check is needed: a web page cannot send gRPC without a CORS preflight.
             Route::Grpc => {
                 let method = parts.method.clone();
                 let called = self
@@ -134,7 +134,7 @@ impl Front {
         }
     }
 
-    /// Answers a browser, and keeps pages of other sites from writing.
+    /// Handles a request with an `Origin` header, applying CORS and rejecting cross-site writes.
     async fn answer_page(&self, asked: Asked<'_>, parts: Parts, body: Incoming) -> Response<Body> {
         let guest = match self.sites.examine(&parts) {
             Ok(guest) => guest,
@@ -157,7 +157,7 @@ impl Front {
 
     async fn answer_own(&self, asked: Asked<'_>, parts: Parts, body: Incoming) -> Response<Body> {
         let mut payload = Payload::new(body, self.body_timeout);
-        // Strangers get no further.
+        // Reject unauthenticated clients first.
         if let Err(problem) = self.allow(asked, Asks::SignedIn).await {
             return self.refuse(asked, &parts.method, payload, problem).await;
         }
@@ -184,7 +184,7 @@ impl Front {
                 accounts::handle(router, &parts, &mut payload).await
             }
             Route::Quotas => quotas::handle(router, &parts, &mut payload).await,
-            // The largest by far, and all others would make room for it.
+            // This future is by far the largest. Boxing it keeps the common one small.
             Route::Restore => Box::pin(backup::restore(router, &parts, &mut payload)).await,
             _ if operator::change::is_asked_for(&parts) && asked.route.is_operated() => {
                 operator::change::handle(router, &parts, &mut payload).await
@@ -281,7 +281,7 @@ impl Front {
 
     async fn answer_cold(&self, asked: Asked<'_>, parts: Parts, usable: bool) -> Response<Body> {
         let method = parts.method.clone();
-        // What is read of the cluster is read by the node itself, for those who may see it.
+        // These handlers read the cluster's state as the system principal, so check the privilege here.
         let answer = match self.allow(asked, Asks::Duty(Duty::Status)).await {
             Err(problem) => whole(problem.into_response()),
             Ok(()) if usable => {
@@ -290,7 +290,8 @@ impl Front {
                 streamed(answer)
             }
             Ok(()) => {
-                let mut problem = Problem::new(Code::BodyTooLarge, "this route takes no body");
+                let mut problem =
+                    Problem::new(Code::BodyTooLarge, "this route does not accept a body");
                 problem.closes = true;
                 whole(problem.into_response())
             }
@@ -298,7 +299,7 @@ impl Front {
         self.answered(asked, &method, answer)
     }
 
-    /// Refuses who may not do something with a route that isn't for all.
+    /// Authorizes an action, unless the route is public.
     async fn allow(&self, asked: Asked<'_>, asks: Asks<'_>) -> Result<(), Problem> {
         if asked.is_for_all() {
             return Ok(());
@@ -318,7 +319,7 @@ impl Front {
         self.answered(asked, method, whole(problem.into_response()))
     }
 
-    /// The frontend of the request's principal; anonymous if the client was not authenticated.
+    /// Returns the frontend of the request's principal, which is anonymous if the client was not authenticated.
     fn router<'a>(&'a self, asked: Asked<'a>) -> &'a Frontend {
         asked.visitor.unwrap_or(&self.router)
     }
@@ -336,17 +337,17 @@ impl Front {
     }
 }
 
-/// A request that is being answered.
+/// The context of a request in flight.
 #[derive(Clone, Copy)]
 struct Asked<'a> {
     route: Route,
     started: Instant,
-    /// The frontend of who sends it, where that counts.
+    /// The client's frontend, if authentication or the audit log is enabled.
     visitor: Option<&'a Frontend>,
 }
 
 impl Asked<'_> {
-    /// What tells nothing that is worth a right, and where people sign in.
+    /// Whether the route needs no permission: it reveals nothing sensitive, or it is used to log in.
     fn is_for_all(&self) -> bool {
         matches!(
             self.route,
@@ -361,7 +362,7 @@ impl Asked<'_> {
     }
 }
 
-/// Whether the answer goes on after it has begun.
+/// Whether the response is streamed.
 fn is_stream(route: Route, parts: &Parts) -> bool {
     match route {
         Route::Watch | Route::Backup => true,
@@ -413,7 +414,7 @@ mod tests {
 
     use super::*;
 
-    /// Below `/v1/` all are, and no operation is described that no handler is for.
+    /// Every route under `/v1/` is in the OpenAPI document, and every documented operation has a handler.
     #[test]
     fn every_route_is_described() {
         let mut described = BTreeSet::new();

@@ -1,8 +1,8 @@
-//! Small writes of one connection, gathered into one system call.
+//! Coalesces the small writes of a connection into one system call.
 //!
-//! HTTP/2 writes each frame as soon as it has it, so that many small answers on one connection cost a
-//! system call each. Here they gather until the connection has nothing more to write; on HTTP/2 a flush
-//! also lets whoever is ready run once, who may have an answer for the same packet.
+//! The HTTP/2 library writes each frame immediately, so many small responses would cost one system call each. This
+//! wrapper buffers them until the connection flushes. On HTTP/2 a flush also yields once, so that other ready tasks can
+//! add their responses to the same packet.
 
 use std::io;
 use std::pin::Pin;
@@ -13,17 +13,17 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::wire::Reader;
 
-/// Larger writes go out at once.
+/// The buffer size. Larger writes bypass the buffer.
 const BUFFER_BYTES: usize = 32 << 10;
 
-/// A stream whose writes gather.
+/// A stream that coalesces writes.
 pub(super) struct Gathering {
     stream: Stream,
     reader: Reader,
     buffer: Vec<u8>,
-    /// So much of the buffer is written.
+    /// The number of buffered bytes that are already written.
     written: usize,
-    /// Whether this flush has let others run first, which have answers for the same stream with HTTP/2.
+    /// Whether this flush has yielded to other tasks, which may have HTTP/2 responses for the same connection.
     yielded: bool,
 }
 
@@ -106,7 +106,7 @@ mod tests {
 
     #[tokio::test]
     async fn everything_arrives_in_order() {
-        // The second client speaks HTTP/2, to which other writers may add before a flush.
+        // The second client uses HTTP/2, where a flush first yields to other writers.
         for said in [&b"GET /"[..], b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"] {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();

@@ -1,8 +1,8 @@
-//! `GET /v1/kv/{key}?history`: the changes of one key that are not compacted, newest first.
+//! `GET /v1/kv/{key}?history`: the uncompacted changes of one key, newest first.
 //!
-//! `GET /v1/kv/{key}/history` is the older way. If there is a key of that very name it means that one, as it does for
-//! writes; else the history of the key before `/history`. With `limit` or `below` it is always the history, with
-//! a parameter of reads, such as `raw`, always the key.
+//! `GET /v1/kv/{key}/history` is the legacy form. If a key with exactly that name exists, the path refers to that key,
+//! as it does for writes. Otherwise it refers to the history of the key before `/history`. `limit` or `below` always
+//! selects the history, and a read parameter such as `raw` always selects the key.
 
 use caucus_access::Frontend;
 use caucus_api::shard::Changes;
@@ -17,7 +17,7 @@ use super::params::Params;
 use super::problem::Problem;
 use super::reply::{self, Answer};
 
-/// Changes of a page.
+/// The maximum number of changes per page.
 const LIMIT_MAX: usize = 1000;
 const LIMIT_DEFAULT: usize = 100;
 const PARAMS: &[&str] = &["history", "limit", "below", "timeout", "key64"];
@@ -32,30 +32,30 @@ pub(super) fn operations() -> Vec<Operation> {
         .numbers("below?");
     let path = "/v1/kv/{key}/history";
     vec![
-        openapi::get("key_history", path, "The changes of a key, newest first")
+        openapi::get("key_history", path, "Lists the changes of a key, newest first")
             .more(
-                "The same as the parameter `history` at the path of the key itself. Without `limit` and `below` this \
-                path means a key of that very name, if there is one.",
+                "Equivalent to the `history` parameter on the key's own path. Without `limit` or \
+                 `below`, this path reads the key whose name ends in `/history`, if that key exists.",
             )
             .query(PARAMS)
             .without(&["history", "key64"])
-            .param("limit", openapi::range(1..=LIMIT_MAX), "changes of a page")
+            .param("limit", openapi::range(1..=LIMIT_MAX), "the maximum number of changes per page")
             .gives(200, page.named("History")),
     ]
 }
 
-/// The key's part of a path that ends in `/history`.
+/// Returns the key part of a path that ends in `/history`.
 pub(super) fn of(path: &str) -> Option<&str> {
     path.strip_suffix("/history").filter(|key| !key.is_empty())
 }
 
-/// Whether a request says that it wants a history.
+/// Whether the request has the `history` parameter.
 pub(super) fn is_asked_for(parts: &Parts) -> bool {
     let mut pairs = parts.uri.query().unwrap_or_default().split('&');
     pairs.any(|pair| pair.split('=').next() == Some("history"))
 }
 
-/// Answers with a page; `below` is where the next one goes on. `path` as of [`kv::handle`].
+/// Returns one page of history; its `below` field is the cursor for the next page. `path` is as for [`kv::handle`].
 pub(super) async fn handle(
     router: &Frontend,
     parts: &Parts,

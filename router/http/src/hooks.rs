@@ -14,7 +14,7 @@ use super::reply::Answer;
 use super::traces::Traces;
 use super::{Backups, Problem};
 
-/// Gives what `/metrics` answers.
+/// Renders the body of `/metrics`.
 pub type MetricsText = Arc<dyn Fn() -> String + Send + Sync>;
 
 /// The node's callbacks.

@@ -1,4 +1,4 @@
-//! The header `Idempotency-Key`.
+//! The `Idempotency-Key` header.
 
 use caucus_router::IdempotencyKey;
 use http::request::Parts;
@@ -6,12 +6,11 @@ use http::request::Parts;
 use super::problem::{Code, Problem};
 
 const HEADER: &str = "idempotency-key";
-/// The longest name.
+/// The maximum length of an idempotency key.
 const NAME_BYTES_MAX: usize = 255;
 
-/// The name that the client gave a request, if it gave one. `scope` and `content` as in
-/// [`IdempotencyKey::new`]; the headers that say what a request asks for belong to the content, and are
-/// added here.
+/// Returns the request's idempotency key, if any. `scope` and `content` are as for [`IdempotencyKey::new`]. The content
+/// type and the conditional headers are added to the content.
 pub(crate) fn name(
     parts: &Parts,
     scope: &[&[u8]],
@@ -24,7 +23,7 @@ pub(crate) fn name(
     if name.is_empty() || name.len() > NAME_BYTES_MAX || given.next().is_some() {
         return Err(Problem::new(
             Code::BadQueryValue,
-            format!("an Idempotency-Key has 1 to {NAME_BYTES_MAX} bytes, and there is one"),
+            format!("Idempotency-Key must be given once and be 1 to {NAME_BYTES_MAX} bytes long"),
         ));
     }
     let header = |name: &str| {
@@ -42,13 +41,13 @@ pub(crate) fn name(
     Ok(Some(IdempotencyKey::new(scope, name, &all)))
 }
 
-/// Refuses the header where it would mean nothing.
+/// Rejects the header on a route that does not support it.
 pub(crate) fn refuse(parts: &Parts, route: &str) -> Result<(), Problem> {
     match parts.headers.contains_key(HEADER) {
         true => Err(Problem::new(
             Code::InvalidRequest,
             format!(
-                "{route} takes no Idempotency-Key; PUT, DELETE and POST of one key do, and /v1/txn"
+                "{route} does not support Idempotency-Key; use PUT, DELETE or POST on a single key, or /v1/txn"
             ),
         )),
         false => Ok(()),

@@ -1,4 +1,4 @@
-//! Whether a connection is idle: no call is open, and none was for some time.
+//! Detects idle connections: those that have had no request in flight for some time.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,13 +12,13 @@ use tokio::time::{Instant, sleep};
 
 use super::reply::Body;
 
-/// The calls of one connection.
+/// Tracks the requests in flight on one connection.
 #[derive(Debug)]
 pub(super) struct Calls {
     since: Instant,
     open: AtomicUsize,
     has_any: AtomicBool,
-    /// The end of the last one, in milliseconds after `since`.
+    /// The time at which the last request ended, in milliseconds after `since`.
     ended: AtomicU64,
 }
 
@@ -32,7 +32,7 @@ impl Calls {
         })
     }
 
-    /// A call is open until what this gives is dropped.
+    /// Counts a request as in flight until the returned guard is dropped.
     pub(super) fn begin(self: &Arc<Self>) -> Call {
         self.open.fetch_add(1, Ordering::Relaxed);
         if !self.has_any.load(Ordering::Relaxed) {
@@ -41,18 +41,18 @@ impl Calls {
         Call(self.clone())
     }
 
-    /// Whether there was a call yet.
+    /// Whether the connection has received any request.
     pub(super) fn have_begun(&self) -> bool {
         self.has_any.load(Ordering::Relaxed)
     }
 
-    /// Returns when the connection has been idle for so long.
+    /// Returns once the connection has been idle for `limit`.
     pub(super) async fn idle(&self, limit: Duration) {
         loop {
             let ended = Duration::from_millis(self.ended.load(Ordering::Acquire));
             let left = match self.open.load(Ordering::Acquire) {
                 0 => limit.saturating_sub(self.since.elapsed().saturating_sub(ended)),
-                // Looked at again when it could be idle at the earliest.
+                // Check again at the earliest time that the connection could be idle.
                 _ => limit,
             };
             if left.is_zero() {
@@ -63,7 +63,7 @@ impl Calls {
     }
 }
 
-/// An open call.
+/// The guard of a request in flight.
 #[derive(Debug)]
 pub(super) struct Call(Arc<Calls>);
 
@@ -75,7 +75,7 @@ impl Drop for Call {
     }
 }
 
-/// The body of an answer, whose call is open until all of it was taken.
+/// A response body that keeps its request in flight until the body is consumed.
 pub(super) struct Answering {
     pub(super) body: Body,
     pub(super) _call: Call,
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_open_call_keeps_a_connection() {
+    async fn a_request_in_flight_keeps_the_connection_active() {
         let limit = Duration::from_millis(20);
         let calls = Calls::new();
         calls.idle(limit).await;

@@ -1,4 +1,4 @@
-//! JSON written straight into the answer's buffer.
+//! Writes JSON directly into the response buffer.
 
 use std::io::Write as _;
 
@@ -9,7 +9,7 @@ use caucus_api::shard::Record;
 use super::lease;
 use super::media::{self, Fault, Kind};
 
-/// An object under construction.
+/// A writer for one JSON object.
 pub(crate) struct Object<'a> {
     out: &'a mut Vec<u8>,
     next: u8,
@@ -20,7 +20,7 @@ impl<'a> Object<'a> {
         Object { out, next: b'{' }
     }
 
-    /// A field; its value is written next. `name` needs no escapes.
+    /// Writes a field name and returns the buffer for its value. `name` must not need escaping.
     pub(crate) fn field(&mut self, name: &str) -> &mut Vec<u8> {
         self.out.push(self.next);
         self.next = b',';
@@ -46,7 +46,7 @@ impl<'a> Object<'a> {
         let _ = write!(self.field(name), "{value:.3}");
     }
 
-    /// An array of objects, each with the fields that `write` writes.
+    /// Writes an array of objects, with `write` producing the fields of each.
     pub(crate) fn objects<T>(
         &mut self,
         name: &str,
@@ -58,7 +58,7 @@ impl<'a> Object<'a> {
         });
     }
 
-    /// JSON as somebody wrote it.
+    /// Writes already serialized JSON verbatim.
     pub(crate) fn json(&mut self, name: &str, value: &str) {
         self.field(name).extend_from_slice(value.as_bytes());
     }
@@ -68,7 +68,7 @@ impl<'a> Object<'a> {
         self.field(name).extend_from_slice(word);
     }
 
-    /// `"name"` if the bytes are UTF-8, else `"name64"`.
+    /// Writes the field `name` if the bytes are UTF-8, and otherwise `name64` in base64.
     pub(crate) fn bytes(&mut self, name: &'static str, name64: &'static str, value: &[u8]) {
         match std::str::from_utf8(value) {
             Ok(value) => self.text(name, value),
@@ -80,13 +80,13 @@ impl<'a> Object<'a> {
         self.bytes("key", "key64", key);
     }
 
-    /// A value as its media type says, with that type.
+    /// Writes a record's value according to its media type, followed by that type.
     pub(crate) fn value(&mut self, record: &Record) {
         self.typed(&record.content_type, &record.value);
     }
 
-    /// The same of what is no record. JSON that many a reader would refuse, and with it all that stands around it,
-    /// is shown as other bytes are.
+    /// Writes a value and its media type. JSON that many parsers reject is encoded as bytes, because embedding it would
+    /// make the whole response unparsable.
     pub(crate) fn typed(&mut self, content_type: &str, value: &[u8]) {
         let embedded = match media::kind(content_type) {
             Kind::Json | Kind::Integer => media::check_json(value),
@@ -100,7 +100,7 @@ impl<'a> Object<'a> {
         self.text("content_type", media::name(content_type));
     }
 
-    /// A key with its record, which may go without its value.
+    /// Writes a key and its record, omitting the value if `keys_only` is set.
     pub(crate) fn record(&mut self, key: &[u8], record: &Record, keys_only: bool) {
         self.key(key);
         if !keys_only {
@@ -112,7 +112,7 @@ impl<'a> Object<'a> {
         }
     }
 
-    /// The revisions of a record.
+    /// Writes a record's revisions and version.
     pub(crate) fn revisions(&mut self, revision: u64, create_revision: u64, version: u64) {
         self.number("revision", revision);
         self.number("create_revision", create_revision);
@@ -134,20 +134,20 @@ impl<'a> Object<'a> {
     }
 }
 
-/// An object with the fields that `write` writes.
+/// Writes an object, with `write` producing its fields.
 pub(crate) fn object(out: &mut Vec<u8>, write: impl FnOnce(&mut Object<'_>)) {
     let mut object = Object::begin(out);
     write(&mut object);
     object.end();
 }
 
-/// A JSON string.
+/// Writes a JSON string.
 pub(crate) fn text(out: &mut Vec<u8>, value: &str) {
-    // Writing to memory doesn't fail.
+    // Writing to a `Vec` cannot fail.
     let _ = serde_json::to_writer(out, value);
 }
 
-/// Makes JSON one line. A line break stands in it only where a space is as good: in strings it is escaped.
+/// Replaces line breaks in JSON with spaces. This is safe because line breaks inside strings are escaped.
 pub(crate) fn join_lines(json: &mut [u8]) {
     for byte in json {
         *byte = match *byte {
@@ -157,7 +157,7 @@ pub(crate) fn join_lines(json: &mut [u8]) {
     }
 }
 
-/// Elements of an array, each written by `write`.
+/// Writes an array, with `write` producing each element.
 pub(crate) fn array<T>(
     out: &mut Vec<u8>,
     items: impl IntoIterator<Item = T>,
@@ -219,14 +219,14 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_joined_outside_of_strings() {
+    fn line_breaks_outside_strings_become_spaces() {
         let mut json = b"{\r\n\t\"a\\n\": 1\n}".to_vec();
         join_lines(&mut json);
         assert_eq!(json, b"{  \t\"a\\n\": 1 }");
     }
 
     #[test]
-    fn an_object_without_fields_is_one() {
+    fn an_empty_object_is_valid_json() {
         let mut out = Vec::new();
         Object::begin(&mut out).end();
         assert_eq!(out, b"{}");

@@ -1,4 +1,4 @@
-//! Keys in URLs.
+//! Decodes and validates keys in URLs.
 
 use std::borrow::Cow;
 
@@ -15,7 +15,7 @@ const ANY_PADDING: GeneralPurposeConfig =
 const STANDARD: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, ANY_PADDING);
 const URL_SAFE: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, ANY_PADDING);
 
-/// Undoes percent-encoding, once.
+/// Decodes one level of percent-encoding.
 pub(crate) fn percent_decode(text: &str) -> Result<Cow<'_, [u8]>, Problem> {
     if !text.contains('%') {
         return Ok(Cow::Borrowed(text.as_bytes()));
@@ -33,7 +33,9 @@ pub(crate) fn percent_decode(text: &str) -> Result<Cow<'_, [u8]>, Problem> {
             let shown = String::from_utf8_lossy(&rest[..rest.len().min(3)]).into_owned();
             return Err(Problem::new(
                 Code::BadPercentEncoding,
-                format!("`{shown}` is not a percent sign and two hexadecimal digits"),
+                format!(
+                    "invalid escape `{shown}`: expected a percent sign and two hexadecimal digits"
+                ),
             ));
         };
         decoded.push((high << 4 | low) as u8);
@@ -42,7 +44,7 @@ pub(crate) fn percent_decode(text: &str) -> Result<Cow<'_, [u8]>, Problem> {
     Ok(Cow::Owned(decoded))
 }
 
-/// The key in a path: all that follows `/v1/kv/`.
+/// Decodes the key in a path, which is everything after `/v1/kv/`.
 pub(crate) fn from_path(rest: &str) -> Result<Bytes, Problem> {
     let key = match percent_decode(rest)? {
         Cow::Borrowed(key) => Bytes::copy_from_slice(key),
@@ -57,14 +59,14 @@ pub(crate) fn from_path(rest: &str) -> Result<Bytes, Problem> {
     checked(key)
 }
 
-/// Any bytes, in either base64 alphabet, with or without padding.
+/// Decodes a binary key from either base64 alphabet, with or without padding.
 pub(crate) fn from_base64(text: &[u8]) -> Result<Bytes, Problem> {
     checked(base64(text)?)
 }
 
-/// Undoes base64.
+/// Decodes base64.
 pub(crate) fn base64(text: &[u8]) -> Result<Bytes, Problem> {
-    // A `+` in a query that nobody escaped has become a space.
+    // Query decoding has turned an unescaped `+` into a space.
     let text: Cow<'_, [u8]> = if text.contains(&b' ') {
         Cow::Owned(
             text.iter()
@@ -84,21 +86,24 @@ pub(crate) fn base64(text: &[u8]) -> Result<Bytes, Problem> {
         Ok(bytes) => Ok(bytes.into()),
         Err(error) => Err(Problem::new(
             Code::BadQueryValue,
-            format!("this is not base64: {error}"),
+            format!("invalid base64: {error}"),
         )),
     }
 }
 
-/// Whether it can be a key.
+/// Validates the length of a key.
 pub(crate) fn checked(key: Bytes) -> Result<Bytes, Problem> {
     if key.is_empty() {
-        return Err(Problem::new(Code::KeyEmpty, "a key has at least one byte"));
+        return Err(Problem::new(
+            Code::KeyEmpty,
+            "a key must have at least one byte",
+        ));
     }
     if key.len() > KEY_BYTES_MAX {
         return Err(Problem::new(
             Code::KeyTooLong,
             format!(
-                "a key has at most {KEY_BYTES_MAX} bytes, this one has {}",
+                "a key may have at most {KEY_BYTES_MAX} bytes, but this one has {}",
                 key.len()
             ),
         ));
@@ -142,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn base64_of_both_kinds() {
+    fn both_base64_alphabets_are_accepted() {
         for text in ["-_8", "-_8=", "+/8=", "+/8", " /8="] {
             assert_eq!(&from_base64(text.as_bytes()).unwrap()[..], b"\xfb\xff");
         }

@@ -1,4 +1,4 @@
-//! One key: `/v1/kv/{key}` and `/v1/kv?key64=`.
+//! Single-key operations: `/v1/kv/{key}` and `/v1/kv?key64=`.
 
 use bytes::Bytes;
 use caucus_access::Frontend;
@@ -26,7 +26,7 @@ const READ_PARAMS: &[&str] = &["raw", "consistency", "revision", "timeout", "key
 const DELETE_PARAMS: &[&str] = &["timeout", "key64"];
 const PUT_PARAMS: &[&str] = &["timeout", "lease", "key64"];
 
-/// A key with its record, as [`write_record`] writes it.
+/// Returns the schema of the output of [`write_record`].
 pub(super) fn record() -> serde_json::Value {
     fields()
         .key()
@@ -36,12 +36,12 @@ pub(super) fn record() -> serde_json::Value {
         .named("Record")
 }
 
-/// As [`write_put`] writes it.
+/// Returns the schema of the output of [`write_put`].
 pub(super) fn was_put() -> serde_json::Value {
     fields().key().revisions().named("WasPut")
 }
 
-/// As [`write_deleted`] writes it.
+/// Returns the schema of the output of [`write_deleted`].
 pub(super) fn was_deleted() -> serde_json::Value {
     fields().numbers("deleted revision").named("WasDeleted")
 }
@@ -68,8 +68,8 @@ pub(super) fn operations() -> Vec<Operation> {
     vec![
         openapi::get("get_key", KEY, "Reads a key")
             .more(
-                "With `raw` the answer is the bare value with its media type, with `history` it is that of \
-                `/v1/kv/{key}/history`.",
+                "With `raw`, the response is the bare value with its media type. With `history`, it is \
+                 the same as for `/v1/kv/{key}/history`.",
             )
             .query(READ_PARAMS)
             .without(&["raw", "key64"])
@@ -78,16 +78,16 @@ pub(super) fn operations() -> Vec<Operation> {
             .fails(&[Code::KeyNotFound, Code::Compacted, Code::FutureRevision]),
         put("put_key", KEY, "Sets a key").without(&["key64"]),
         delete("delete_key", KEY, "Deletes a key").without(&["key64"]),
-        put("put_key64", "/v1/kv", "Sets a key of any bytes")
+        put("put_key64", "/v1/kv", "Sets a binary key")
             .needs("key64")
             .fails(&[Code::KeyEmpty, Code::KeyTooLong]),
-        delete("delete_key64", "/v1/kv", "Deletes a key of any bytes")
+        delete("delete_key64", "/v1/kv", "Deletes a binary key")
             .needs("key64")
             .fails(&[Code::KeyEmpty, Code::KeyTooLong]),
     ]
 }
 
-/// Answers a request for one key. `path_key` is what follows `/v1/kv/`; `None`: the key is in `key64`.
+/// Handles a single-key request. `path_key` is the part after `/v1/kv/`, or `None` if the key is in `key64`.
 pub(super) async fn handle(
     router: &Frontend,
     parts: &Parts,
@@ -114,7 +114,7 @@ pub(super) async fn handle(
     }
 }
 
-/// A key whose name ends in `/history`; if there is none, the history of the key before that.
+/// Reads a key whose name ends in `/history`. If it does not exist, returns the history of the key before that suffix.
 async fn get_or_history(
     router: &Frontend,
     parts: &Parts,
@@ -138,7 +138,8 @@ async fn get_or_history(
     history::handle(router, parts, Some(key)).await
 }
 
-/// The key of a path or of `key64`, of which there is one. `allowed`: all parameters, that one last.
+/// Returns the key from the path or from `key64`; exactly one must be given. `allowed` lists all parameters, with
+/// `key64` last.
 pub(super) fn key_of(
     path_key: Option<&str>,
     params: &Params<'_>,
@@ -147,11 +148,11 @@ pub(super) fn key_of(
     match (path_key, params.get("key64")) {
         (Some(path_key), None) => key::from_path(path_key),
         (None, Some(encoded)) => key::from_base64(encoded),
-        (None, None) => Err(Problem::new(Code::KeyEmpty, "no key is given")),
+        (None, None) => Err(Problem::new(Code::KeyEmpty, "missing key")),
         (Some(_), Some(_)) => Err(Problem::new(
             Code::UnknownQueryParameter,
             format!(
-                "`key64` is not known where the path has the key; allowed are: {}",
+                "`key64` is not allowed when the path contains the key; allowed parameters: {}",
                 allowed[..allowed.len() - 1].join(", ")
             ),
         )),
@@ -208,7 +209,7 @@ fn raw_record(record: Record) -> Answer {
     );
     let mut answer = reply::typed(StatusCode::OK, content_type, record.value);
     if !is_plain {
-        // It may be a page. A browser that is led there runs nothing of it: it would speak for the console's users.
+        // The value may be HTML. Sandbox it, or its scripts would run with a console user's session.
         let policy = HeaderValue::from_static("sandbox");
         answer.headers_mut().insert(CONTENT_SECURITY_POLICY, policy);
     }
@@ -221,7 +222,7 @@ fn record_json(key: &[u8], record: &Record) -> Vec<u8> {
     out
 }
 
-/// A key with its record; used by listings and batches too.
+/// Writes a key and its record. Listings and batches use the same format.
 pub(super) fn write_record(out: &mut Vec<u8>, key: &[u8], record: &Record) {
     let mut object = Object::begin(out);
     object.record(key, record, false);
@@ -242,7 +243,7 @@ async fn put(
         None => media::BYTES,
         Some(content_type) => content_type
             .to_str()
-            .map_err(|_| Problem::new(Code::BadContentType, "a content type is ASCII text"))?,
+            .map_err(|_| Problem::new(Code::BadContentType, "the content type must be ASCII"))?,
     };
     let value = payload.read().await?;
     let name = idempotency::name(
@@ -271,7 +272,7 @@ async fn put(
     Ok(answer)
 }
 
-/// A put of a value that is of its type, if it is small enough.
+/// Checks the size of a value and builds a put. The value must already match its media type.
 pub(super) fn put_of(
     key: Bytes,
     value: Bytes,
@@ -281,7 +282,7 @@ pub(super) fn put_of(
     if value.len() > VALUE_BYTES_MAX {
         return Err(Problem::new(
             Code::ValueTooLarge,
-            format!("a value has at most {VALUE_BYTES_MAX} bytes"),
+            format!("a value may have at most {VALUE_BYTES_MAX} bytes"),
         ));
     }
     let put = Put {
@@ -292,7 +293,7 @@ pub(super) fn put_of(
     Ok(write_of(key, condition, WriteAction::Put(put)))
 }
 
-/// A delete.
+/// Builds a delete.
 pub(super) fn delete_of(key: Bytes, condition: Option<caucus_api::shard::Condition>) -> Write {
     write_of(key, condition, WriteAction::Delete(Delete {}))
 }
@@ -310,7 +311,7 @@ fn write_of(
     }
 }
 
-/// The answer to a put: what it did, or that its condition failed.
+/// Writes the result of a put, or returns an error if its condition failed.
 pub(super) fn write_put(out: &mut Vec<u8>, key: &[u8], outcome: &Outcome) -> Result<(), Problem> {
     match outcome.kind() {
         OutcomeKind::Put => {
@@ -347,7 +348,7 @@ async fn delete(
     Ok(answer)
 }
 
-/// The answer to a delete: whether there was something, or that its condition failed.
+/// Writes the result of a delete, or returns an error if its condition failed.
 pub(super) fn write_deleted(out: &mut Vec<u8>, outcome: &Outcome) -> Result<(), Problem> {
     let deleted = match outcome.kind() {
         OutcomeKind::Deleted => 1,
@@ -366,7 +367,7 @@ pub(super) fn write_deleted(out: &mut Vec<u8>, outcome: &Outcome) -> Result<(), 
 
 fn nonsense() -> Problem {
     caucus_router::Error {
-        reason: Reason::Unavailable("a node answered another question".to_owned()),
+        reason: Reason::Unavailable("a node returned an unexpected response type".to_owned()),
         outcome: caucus_router::Outcome::Unknown,
     }
     .into()

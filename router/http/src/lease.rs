@@ -1,21 +1,21 @@
-//! Leases in requests and answers.
+//! Lease IDs and TTLs in requests and responses.
 
 use caucus_api::limits::LEASE_TTL_S_MAX;
 
 use super::params::impossible;
 use super::problem::{Problem, invalid};
 
-/// A lease as it is written.
+/// Formats a lease ID.
 pub(crate) fn show(lease: u64) -> String {
     format!("{lease:016x}")
 }
 
-/// As [`id`] reads it.
+/// Returns the schema of the input of [`id`].
 pub(crate) fn schema() -> serde_json::Value {
     serde_json::json!({ "type": "string", "pattern": "^[0-9a-fA-F]{1,16}$" })
 }
 
-/// A lease as it is given.
+/// Parses a lease ID.
 pub(crate) fn id(text: &str) -> Result<u64, Problem> {
     let digits = (1..=16).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_hexdigit());
     match u64::from_str_radix(text, 16) {
@@ -24,12 +24,12 @@ pub(crate) fn id(text: &str) -> Result<u64, Problem> {
     }
 }
 
-/// The life of a lease, in seconds.
+/// Validates a lease TTL in seconds.
 pub(crate) fn ttl(seconds: i64) -> Result<u64, Problem> {
     match u64::try_from(seconds) {
         Ok(ttl) if (1..=LEASE_TTL_S_MAX).contains(&ttl) => Ok(ttl),
         Ok(_) | Err(_) => Err(invalid(format!(
-            "`ttl` is a whole number of seconds from 1 to {LEASE_TTL_S_MAX}"
+            "`ttl` must be a whole number of seconds from 1 to {LEASE_TTL_S_MAX}"
         ))),
     }
 }

@@ -1,14 +1,14 @@
-//! The native API over HTTP/1.1 and HTTP/2 on one socket.
+//! The native API, over HTTP/1.1 and HTTP/2 on one socket.
 //!
 //! ```text
-//!  serve ─▶ connection ─▶ Front ─┬─ /v1/kv, /v1/kv/{key}, /v1/batch, … ─▶ handlers, called directly
-//!                                ├─ gRPC, /v3/… ─▶ etcd's API
-//!                                └─ all else ─▶ axum
+//!  serve ─▶ connection ─▶ Dispatcher ─┬─ /v1/kv, /v1/kv/{key}, /v1/batch, … ─▶ handlers, called directly
+//!                                     ├─ gRPC, /v3/… ─▶ etcd API
+//!                                     └─ other routes ─▶ axum
 //! ```
 //!
-//! What clients call all the time is called directly: no boxed layers, one buffer for the answer.
-//! Answers are JSON; errors are RFC 9457 problems ([`Problem`]). A request that is refused leaves its
-//! connection usable: its body is read to the end, up to a limit.
+//! Hot routes are called directly, with no boxed layers and a single response buffer. Responses are JSON, and errors
+//! are RFC 9457 problems ([`Problem`]). A rejected request leaves its connection usable, because its body is drained up
+//! to a limit.
 
 mod accounts;
 mod backup;

@@ -32,10 +32,10 @@ pub(super) const PARAMS: &[&str] = &[
     "consistency",
     "timeout",
 ];
-/// The others are for one key, by `key64`.
+/// `PUT` and `DELETE` apply to a single key, given in `key64`.
 const METHODS: &str = "GET, PUT, DELETE";
-/// The first byte of a cursor: before the revision of the pages, 0 for none, and the key at which the
-/// next one starts.
+/// The format byte of a cursor. It is followed by the listing's revision (0 for none) and the start key of the next
+/// page.
 const CURSOR_FORM: u8 = 1;
 
 pub(super) fn operations() -> Vec<Operation> {
@@ -57,20 +57,20 @@ pub(super) fn operations() -> Vec<Operation> {
         openapi::refer("Problem"),
     ]);
     vec![
-        openapi::get("list_keys", "/v1/kv", "Lists keys of all groups, in order")
+        openapi::get("list_keys", "/v1/kv", "Lists keys across all groups, in order")
             .more(
-                "With `Accept: application/x-ndjson` the whole listing comes as lines of JSON, all at one revision. With \
-                `key64` it reads that key, as `/v1/kv/{key}` does.",
+                "With `Accept: application/x-ndjson`, the whole listing is streamed as lines of JSON at \
+                 one revision. With `key64`, the request reads that key, like `/v1/kv/{key}`.",
             )
             .query(PARAMS)
-            .param("limit", openapi::range(1..=PAGE_KEYS_MAX), "keys of a page")
+            .param("limit", openapi::range(1..=PAGE_KEYS_MAX), "the maximum number of keys per page")
             .gives(200, page.named("Page"))
             .answers_with(200, super::stream::NDJSON, line)
             .fails(&[Code::Compacted, Code::FutureRevision, Code::InvalidCursor]),
     ]
 }
 
-/// Answers a listing.
+/// Handles `GET /v1/kv`.
 pub(super) async fn handle(router: &Frontend, parts: &Parts) -> Result<Answer, Problem> {
     if parts.method != Method::GET {
         return Err(Problem::method_not_allowed(METHODS));
@@ -78,7 +78,7 @@ pub(super) async fn handle(router: &Frontend, parts: &Parts) -> Result<Answer, P
     let params = Params::parse(parts.uri.query(), PARAMS)?;
     let mut listing = listing(&params, PAGE_KEYS_MAX)?;
     let deadline = Instant::now() + params.timeout(parts, router.options())?;
-    // All groups at one revision, and so are the pages that follow.
+    // Read all groups, and all following pages, at one revision.
     if params.wants_global()? && listing.revision.is_none() {
         listing.revision = Some(router.granted(deadline).await?);
     }
@@ -88,7 +88,7 @@ pub(super) async fn handle(router: &Frontend, parts: &Parts) -> Result<Answer, P
     Ok(answer)
 }
 
-/// The listing that is asked for, up to the limit of one page.
+/// Parses the listing parameters, allowing a `limit` of up to `limit_max`.
 pub(super) fn listing(params: &Params<'_>, limit_max: usize) -> Result<Listing, Problem> {
     let bytes = |name| Bytes::copy_from_slice(params.get(name).unwrap_or(b""));
     let prefix = bytes("prefix");
@@ -112,7 +112,7 @@ pub(super) fn listing(params: &Params<'_>, limit_max: usize) -> Result<Listing, 
         (revision, start) = position.ok_or_else(|| {
             Problem::new(
                 Code::InvalidCursor,
-                "a cursor comes from the page before, of the same listing",
+                "the cursor must come from a previous page of the same listing",
             )
         })?;
     }
@@ -130,7 +130,7 @@ pub(super) fn listing(params: &Params<'_>, limit_max: usize) -> Result<Listing, 
     })
 }
 
-/// The revision of the pages, and where the page of a cursor starts.
+/// Decodes a cursor into the listing's revision and the page's start key.
 fn position(cursor: &[u8]) -> Option<(Option<Revision>, Bytes)> {
     let decoded = URL_SAFE_NO_PAD.decode(cursor).ok()?;
     let (form, rest) = decoded.split_first()?;
@@ -142,7 +142,7 @@ fn position(cursor: &[u8]) -> Option<(Option<Revision>, Bytes)> {
     (*form == CURSOR_FORM).then(|| (revision, Bytes::copy_from_slice(key)))
 }
 
-/// The place where the next page begins.
+/// Encodes the cursor of the next page.
 pub(super) fn cursor(revision: Option<Revision>, start: &[u8]) -> String {
     let revision = revision.map_or(0, |revision| revision.0);
     let mut bytes = Vec::with_capacity(9 + start.len());
@@ -183,7 +183,7 @@ fn page_json(page: &Page, listing: &Listing) -> Vec<u8> {
     out
 }
 
-/// One item by itself: a record, or a folded prefix.
+/// Writes one item: a record or a common prefix.
 pub(super) fn write_item(out: &mut Vec<u8>, item: &Item, keys_only: bool) {
     match &item.record {
         Some(record) => write_record(out, &item.key, record, keys_only),
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges() {
+    fn parameters_determine_the_key_range() {
         let ok = |start: &str, end: &str| Ok((start.to_owned(), end.to_owned()));
         assert_eq!(range(""), ok("", ""));
         assert_eq!(range("prefix=/a/"), ok("/a/", "/a0"));
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_belongs_to_its_listing() {
+    fn a_cursor_is_valid_only_for_its_listing() {
         let here = cursor(None, b"/a/c");
         let with = |query: &str, cursor: &str| range(&format!("{query}&cursor={cursor}"));
         assert_eq!(with("prefix=/a/", &here).unwrap().0, "/a/c");

@@ -1,4 +1,4 @@
-//! Media types of values: what they promise of the bytes.
+//! Media types of values, and validation of values against them.
 
 use bytes::Bytes;
 use caucus_api::limits::CONTENT_TYPE_BYTES_MAX;
@@ -8,16 +8,16 @@ use serde_json::value::RawValue;
 use super::body;
 use super::problem::{Code, Problem};
 
-/// Of values whose type nobody named.
+/// The default media type.
 pub(crate) const BYTES: &str = "application/octet-stream";
-/// Of strings in batches.
+/// The default media type of strings in batches.
 pub(crate) const TEXT: &str = "text/plain";
-/// Of other JSON values in batches.
+/// The default media type of other JSON values in batches.
 pub(crate) const JSON: &str = "application/json";
-/// A decimal 64-bit number with sign.
+/// A signed 64-bit decimal integer.
 pub(crate) const INTEGER: &str = "application/vnd.caucus.integer";
 
-/// The media type of a record; etcd's clients give their values none.
+/// Returns a record's media type. Values written through the etcd API have none and get the default.
 pub(crate) fn name(content_type: &str) -> &str {
     match content_type {
         "" => BYTES,
@@ -25,7 +25,7 @@ pub(crate) fn name(content_type: &str) -> &str {
     }
 }
 
-/// The promise of a media type.
+/// The format that a media type guarantees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Json,
@@ -34,7 +34,7 @@ pub(crate) enum Kind {
     Bytes,
 }
 
-/// The kind of a media type; parameters don't matter.
+/// Classifies a media type, ignoring its parameters.
 pub(crate) fn kind(content_type: &str) -> Kind {
     let essence = content_type.split(';').next().unwrap_or("").trim();
     if essence.eq_ignore_ascii_case(BYTES) {
@@ -50,16 +50,16 @@ pub(crate) fn kind(content_type: &str) -> Kind {
     }
 }
 
-/// A reason for bytes not to be one JSON value that readers take.
+/// The reason that bytes are not a single interoperable JSON value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// They are no JSON.
+    /// The bytes are not valid JSON.
     Malformed(String),
-    /// They are, by the grammar, and many a reader refuses all that stands around them.
+    /// The JSON is grammatical, but many parsers reject any document that contains it.
     Unreadable(&'static str),
 }
 
-/// Whether bytes are one JSON value that readers take.
+/// Checks that the bytes are a single interoperable JSON value.
 pub(crate) fn check_json(value: &[u8]) -> Result<(), Fault> {
     let text = std::str::from_utf8(value).map_err(|_| {
         let why = body::text(value).err().unwrap_or_default();
@@ -70,17 +70,17 @@ pub(crate) fn check_json(value: &[u8]) -> Result<(), Fault> {
     check_readable(text).map_err(Fault::Unreadable)
 }
 
-/// The same of what is JSON by the grammar.
+/// Checks that grammatically valid JSON is interoperable.
 pub(crate) fn check_readable(json: &str) -> Result<(), &'static str> {
     if has_lone_surrogate(json) {
-        return Err("half of a surrogate pair stands alone, as in \"\\ud800\"");
+        return Err("it contains an unpaired surrogate, such as \"\\ud800\"");
     }
     let is_number = json
         .trim_start()
         .starts_with(|c: char| c == '-' || c.is_ascii_digit());
     let number: Option<f64> = is_number.then(|| json.trim().parse().ok()).flatten();
     match number.is_some_and(f64::is_infinite) {
-        true => Err("the number is too large for 64 bits; a string can have it"),
+        true => Err("the number is too large for a 64-bit float; send it as a string"),
         false => Ok(()),
     }
 }
@@ -89,7 +89,7 @@ fn has_lone_surrogate(json: &str) -> bool {
     let mut rest = json;
     while let Some(at) = rest.find('\\') {
         let unit = code_unit(&rest[at..]);
-        // One letter at least follows a backslash, and is one byte long.
+        // In valid JSON, a backslash is always followed by an ASCII character.
         rest = &rest[at + 2..];
         match unit {
             Some(0xd800..=0xdbff) => match code_unit(&rest[4..]) {
@@ -103,7 +103,7 @@ fn has_lone_surrogate(json: &str) -> bool {
     false
 }
 
-/// The character of `\u` and four digits at the begin of a text.
+/// Parses the `\uXXXX` escape at the start of `text`.
 fn code_unit(text: &str) -> Option<u16> {
     let digits = text.strip_prefix("\\u")?.get(..4)?;
     u16::from_str_radix(digits, 16).ok()
@@ -116,12 +116,12 @@ fn malformed(fault: Fault) -> Problem {
     };
     Problem::new(
         Code::MalformedJson,
-        format!("the value is not the JSON that its content type promises: {why}"),
+        format!("the value is not valid JSON, as its content type requires: {why}"),
     )
 }
 
-/// A value as it is kept, if its type is one and it is of it. The mark that some editors begin JSON with isn't kept:
-/// it would stand in the midst of what is read.
+/// Validates a media type and a value of that type, and returns the bytes to store. A leading BOM is stripped from
+/// JSON, because it would end up in the middle of responses.
 pub(crate) fn checked(content_type: &str, value: Bytes) -> Result<Bytes, Problem> {
     check_name(content_type)?;
     match kind(content_type) {
@@ -135,7 +135,7 @@ pub(crate) fn checked(content_type: &str, value: Bytes) -> Result<Bytes, Problem
             Ok(_) => Ok(value),
             Err(error) => Err(Problem::new(
                 Code::BadContentType,
-                format!("the value is not the UTF-8 text that its content type promises: {error}"),
+                format!("the value is not valid UTF-8, as its content type requires: {error}"),
             )),
         },
         Kind::Integer => {
@@ -145,7 +145,7 @@ pub(crate) fn checked(content_type: &str, value: Bytes) -> Result<Bytes, Problem
     }
 }
 
-/// The same of what a JSON reader has taken out of a body as it stands there.
+/// Like `checked`, for a raw value that the JSON parser has already extracted from a request body.
 pub(crate) fn checked_raw(
     content_type: &str,
     json: Bytes,
@@ -164,7 +164,7 @@ fn check_integer(value: &[u8]) -> Result<(), Problem> {
     let canonical = number
         .and_then(|text| text.parse::<i64>().ok())
         .map(|n| n.to_string());
-    // `+7` and `007` are no JSON, and two spellings of a number are no use to anyone.
+    // Accept only the canonical form: `+7` and `007` are not valid JSON.
     if canonical.is_some() && canonical.as_deref() == number {
         return Ok(());
     }
@@ -189,7 +189,7 @@ fn check_name(content_type: &str) -> Result<(), Problem> {
     Err(Problem::new(
         Code::BadContentType,
         format!(
-            "a content type has the form type/subtype and at most {CONTENT_TYPE_BYTES_MAX} bytes"
+            "the content type must have the form type/subtype and at most {CONTENT_TYPE_BYTES_MAX} bytes"
         ),
     ))
 }
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_must_be_of_their_type() {
+    fn values_must_match_their_media_type() {
         for (content_type, value, expected) in [
             (BYTES, &b"\xff"[..], None),
             ("image/png", b"\xff", None),
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn json_is_what_readers_take() {
+    fn only_interoperable_json_is_accepted() {
         for taken in [
             r#"{"a": "\ud83d\ude00", "b": ["\\ud800", "\"\u00fc", 12345678901234567890123]}"#,
             "1.10",
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_of_editors_is_not_kept() {
+    fn a_bom_is_stripped_from_json_only() {
         let marked = Bytes::from_static(b"\xef\xbb\xbf{}");
         assert_eq!(checked(JSON, marked.clone()), Ok(Bytes::from_static(b"{}")));
         assert_eq!(checked(TEXT, marked.clone()), Ok(marked));

@@ -9,14 +9,14 @@ use metrics::{Counter, Histogram, counter, histogram};
 use crate::route::{ROUTES, Route};
 
 caucus_metrics::table! {
-    /// HTTP requests answered, by route, method and status code
+    /// HTTP requests completed, by route, method and status code
     pub(crate) HTTP_REQUESTS_TOTAL = describe_counter "caucus_http_requests_total" in Count by "route" "method" "code";
-    /// Time from a request's head to its answer
+    /// HTTP request latency, from the request headers to the response
     pub(crate) HTTP_REQUEST_DURATION_SECONDS = describe_histogram "caucus_http_request_duration_seconds" in Seconds by "route" "method";
 }
 
 const METHODS: [&str; 6] = ["GET", "PUT", "POST", "DELETE", "HEAD", "other"];
-/// Codes that are answered; all others are counted under the first.
+/// The status codes that the server returns. Any other code is counted as the first.
 const CODES: [u16; 25] = [
     500, 200, 201, 202, 204, 303, 304, 400, 401, 403, 404, 405, 408, 409, 410, 412, 413, 415, 422,
     429, 501, 502, 503, 504, 507,

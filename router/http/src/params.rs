@@ -1,4 +1,4 @@
-//! Query strings, strictly: a parameter that isn't known is an error, not a surprise.
+//! Strict parsing of query strings: an unknown parameter is an error.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use super::key::percent_decode;
 use super::lease;
 use super::problem::{Code, Problem};
 
-/// The deadline of a request, in seconds; the parameter `timeout` goes before it.
+/// The header for the request timeout in seconds. The `timeout` parameter takes precedence.
 const TIMEOUT_HEADER: &str = "caucus-timeout";
 
-/// The parameters of one request.
+/// The query parameters of one request.
 #[derive(Debug)]
 pub(crate) struct Params<'a> {
     given: Vec<Param<'a>>,
@@ -28,7 +28,7 @@ struct Param<'a> {
 }
 
 impl<'a> Params<'a> {
-    /// Reads a query string; only `allowed` names may occur, each once.
+    /// Parses a query string. Only `allowed` names may occur, each at most once.
     pub(crate) fn parse(
         query: Option<&'a str>,
         allowed: &[&'static str],
@@ -55,18 +55,18 @@ impl<'a> Params<'a> {
         Ok(Params { given })
     }
 
-    /// The bytes of a parameter.
+    /// Returns the decoded bytes of a parameter.
     pub(crate) fn get(&self, name: &str) -> Option<&[u8]> {
         self.find(name).map(|param| &*param.value)
     }
 
-    /// A parameter that is text.
+    /// Returns a parameter as UTF-8 text.
     pub(crate) fn text(&self, name: &'static str) -> Result<Option<&str>, Problem> {
         let text = self.get(name).map(std::str::from_utf8).transpose();
         text.map_err(|_| impossible(name, "UTF-8, percent-encoded"))
     }
 
-    /// A parameter as it stands in the query string.
+    /// Returns a parameter without decoding it.
     pub(crate) fn raw(&self, name: &str) -> Option<&'a str> {
         self.find(name).map(|param| param.raw)
     }
@@ -75,7 +75,7 @@ impl<'a> Params<'a> {
         self.given.iter().find(|param| param.name == name)
     }
 
-    /// A switch: there, or `=true`, or `=1` is on.
+    /// Parses a boolean flag. A bare name, `=true` and `=1` mean true.
     pub(crate) fn flag(&self, name: &'static str) -> Result<bool, Problem> {
         match self.get(name) {
             None | Some(b"false" | b"0") => Ok(false),
@@ -84,7 +84,7 @@ impl<'a> Params<'a> {
         }
     }
 
-    /// A number in a range.
+    /// Parses a number that must be in `range`.
     pub(crate) fn number(
         &self,
         name: &'static str,
@@ -103,19 +103,19 @@ impl<'a> Params<'a> {
         }
     }
 
-    /// A lease by its id.
+    /// Parses the `lease` parameter.
     pub(crate) fn lease(&self) -> Result<Option<u64>, Problem> {
         self.text("lease")?.map(lease::id).transpose()
     }
 
-    /// The revision as of which to read.
+    /// Parses the revision to read at.
     pub(crate) fn revision(&self) -> Result<Option<Revision>, Problem> {
         let range = 1..=usize::MAX >> 1;
         let revision = self.number("revision", range)?;
         Ok(revision.map(|revision| Revision(revision as u64)))
     }
 
-    /// Whether the read must see all that anyone anywhere was told of.
+    /// Whether the read must see every revision that any client has observed, across all groups.
     pub(crate) fn wants_global(&self) -> Result<bool, Problem> {
         match self.get("consistency") {
             None | Some(b"default") => Ok(false),
@@ -124,7 +124,7 @@ impl<'a> Params<'a> {
         }
     }
 
-    /// The time that the request may take.
+    /// Returns the request's timeout.
     pub(crate) fn timeout(
         &self,
         parts: &Parts,
@@ -145,19 +145,22 @@ impl<'a> Params<'a> {
             Some(timeout) if !timeout.is_zero() && timeout <= max => Ok(timeout),
             Some(_) | None => Err(impossible(
                 "timeout",
-                &format!("seconds, more than 0 and at most {}", max.as_secs_f64()),
+                &format!(
+                    "a number of seconds, more than 0 and at most {}",
+                    max.as_secs_f64()
+                ),
             )),
         }
     }
 }
 
-/// A value that a parameter can't have.
+/// Returns the error for an invalid parameter value.
 pub(crate) fn impossible(name: &str, wanted: &str) -> Problem {
     Problem::new(Code::BadQueryValue, format!("`{name}` must be {wanted}"))
 }
 
 fn unknown(name: &str, allowed: &[&'static str]) -> Problem {
-    // Not the whole of what may be a long and strange text.
+    // Truncate the name, which is arbitrary client input.
     let name: String = name.chars().take(64).collect();
     let allowed = if allowed.is_empty() {
         "none".to_owned()
@@ -166,11 +169,11 @@ fn unknown(name: &str, allowed: &[&'static str]) -> Problem {
     };
     Problem::new(
         Code::UnknownQueryParameter,
-        format!("`{name}` is not known here; allowed are: {allowed}"),
+        format!("unknown parameter `{name}`; allowed parameters: {allowed}"),
     )
 }
 
-/// As HTML forms are: `+` is a space.
+/// Decodes a value as HTML forms encode it, where `+` is a space.
 pub(crate) fn form_decode(value: &str) -> Result<Cow<'_, [u8]>, Problem> {
     if !value.contains('+') {
         return percent_decode(value);
@@ -188,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn queries_are_strict() {
+    fn unknown_repeated_and_malformed_parameters_are_rejected() {
         let params = Params::parse(Some("a=x+%2B%ff&b"), &["a", "b"]).unwrap();
         assert_eq!(params.get("a"), Some(&b"x +\xff"[..]));
         assert_eq!(params.flag("b"), Ok(true));
@@ -200,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_in_range() {
+    fn out_of_range_values_are_rejected() {
         let params = Params::parse(Some("a=11&b=maybe"), &["a", "b"]).unwrap();
         assert_eq!(params.number("a", 1..=11), Ok(Some(11)));
         assert!(params.number("a", 1..=10).is_err());
@@ -209,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_not_changed() {
+    fn text_parameters_must_be_valid_utf8() {
         let params = Params::parse(Some("a=Z%c3%bcrich&b=Z%fcrich"), &["a", "b"]).unwrap();
         assert_eq!(params.text("a"), Ok(Some("Zürich")));
         assert!(params.text("b").is_err());

@@ -1,4 +1,4 @@
-//! Request bodies: read whole, within limits; or thrown away, so that the connection stays usable.
+//! Reads request bodies within size and time limits, or drains them to keep the connection usable.
 
 use std::time::Duration;
 
@@ -10,22 +10,22 @@ use tokio::time::timeout;
 
 use super::problem::{Code, Problem};
 
-/// A refused body is read up to this and thrown away; a longer one costs its connection.
+/// The maximum number of bytes to drain from a rejected body. A longer body closes the connection.
 const DRAINED_BYTES_MAX: usize = 4 << 20;
 
 /// The body of one request.
 pub(crate) struct Payload {
     body: Incoming,
     limit: Duration,
-    /// The most bytes that it may have.
+    /// The maximum body size in bytes.
     most: usize,
-    /// The bytes that were read so far.
+    /// The number of bytes read so far.
     taken: usize,
     broken: bool,
 }
 
 impl Payload {
-    /// `limit`: how long it may take to arrive.
+    /// Wraps a body that must arrive within `limit`.
     pub(crate) fn new(body: Incoming, limit: Duration) -> Payload {
         Payload {
             body,
@@ -36,13 +36,13 @@ impl Payload {
         }
     }
 
-    /// All of it, where it may have more bytes than most requests.
+    /// Reads the whole body, with a size limit other than the default.
     pub(super) async fn read_up_to(&mut self, most: usize) -> Result<Bytes, Problem> {
         self.most = most;
         self.read().await
     }
 
-    /// All of it.
+    /// Reads the whole body.
     pub(crate) async fn read(&mut self) -> Result<Bytes, Problem> {
         if self.body.is_end_stream() {
             return Ok(Bytes::new());
@@ -57,7 +57,7 @@ impl Payload {
                 let seconds = self.limit.as_secs();
                 Err(Problem::new(
                     Code::BodyTimeout,
-                    format!("the body takes longer than {seconds} s"),
+                    format!("the request body did not arrive within {seconds} s"),
                 ))
             }
         }
@@ -67,7 +67,7 @@ impl Payload {
         let Some(first) = self.next().await? else {
             return Ok(Bytes::new());
         };
-        // Nearly always the only one: then it is not copied.
+        // Most bodies are a single chunk, which needs no copy.
         if self.body.is_end_stream() {
             return Ok(first);
         }
@@ -102,7 +102,7 @@ impl Payload {
                     return Err(Problem::new(Code::BodyIncomplete, error.to_string()));
                 }
             };
-            // Trailers say nothing here.
+            // Trailers are ignored.
             if let Ok(data) = frame.into_data() {
                 self.taken += data.len();
                 return Ok(Some(data));
@@ -110,7 +110,7 @@ impl Payload {
         }
     }
 
-    /// Throws away what was not read; whether the connection can go on.
+    /// Discards the unread part of the body. Returns whether the connection can be reused.
     pub(crate) async fn drain(&mut self) -> bool {
         if self.broken {
             return false;
@@ -139,6 +139,6 @@ impl Payload {
 fn too_large(most: usize) -> Problem {
     Problem::new(
         Code::BodyTooLarge,
-        format!("a request body has at most {most} bytes"),
+        format!("a request body may have at most {most} bytes"),
     )
 }

@@ -1,4 +1,4 @@
-//! Views for machines: liveness, readiness, metrics.
+//! Liveness, readiness and metrics endpoints.
 
 use std::time::Duration;
 
@@ -13,36 +13,40 @@ use super::openapi::{Operation, fields, get, number, text};
 use super::reply::{self, Answer};
 
 const PLAIN: &str = "text/plain; version=0.0.4; charset=utf-8";
-/// The time that a probe for readiness may take.
+/// The timeout of a readiness probe.
 const READY_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn operations() -> Vec<Operation> {
     let ready = || fields().booleans("ready");
     let why = ready().texts("reason").list("groups", number());
     vec![
-        get("healthz", "/healthz", "Whether the node lives")
+        get("healthz", "/healthz", "Checks that the node is alive")
             .plain()
             .answers_with(200, PLAIN, text()),
         get(
             "readyz",
             "/readyz",
-            "Whether this node has caught up and can serve requests",
+            "Checks that this node has caught up and can serve requests",
         )
         .plain()
         .gives(200, ready())
         .gives(503, why),
-        get("metrics", "/metrics", "Metrics, for Prometheus")
-            .plain()
-            .answers_with(200, PLAIN, text()),
+        get(
+            "metrics",
+            "/metrics",
+            "Returns metrics in the Prometheus text format",
+        )
+        .plain()
+        .answers_with(200, PLAIN, text()),
     ]
 }
 
-/// `GET /healthz`: the process lives.
+/// Handles `GET /healthz`, the liveness probe.
 pub(super) async fn healthz() -> Answer {
     plain("ok\n".to_owned())
 }
 
-/// `GET /metrics`, in Prometheus's text format.
+/// Handles `GET /metrics`, in the Prometheus text format.
 pub(super) async fn metrics(State(cold): State<Cold>) -> Answer {
     plain((cold.metrics_text)())
 }
@@ -51,8 +55,8 @@ fn plain(text: String) -> Answer {
     reply::typed(StatusCode::OK, HeaderValue::from_static(PLAIN), text)
 }
 
-/// `GET /readyz`: whether this node has caught up and reaches a data group. With parameters it is etcd's probe of
-/// this name, which answers in another form.
+/// Handles `GET /readyz`: whether this node has caught up and can reach a data group. A request with parameters goes to
+/// etcd's probe of the same name, which has a different response format.
 pub(super) async fn readyz(State(cold): State<Cold>) -> Answer {
     let readiness = cold
         .router

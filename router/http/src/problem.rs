@@ -1,4 +1,4 @@
-//! Errors as clients see them: RFC 9457 problems with a code, whether to try again, and the outcome.
+//! Client-facing errors: RFC 9457 problems with a code, a retryable flag and the write's outcome.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -14,32 +14,32 @@ use super::openapi::{Fields, fields, word};
 
 macro_rules! codes {
     ($($(#[$doc:meta])* $code:ident $name:literal $status:ident $retryable:literal $title:literal,)*) => {
-        /// The problem, in a word that programs can rely on.
+        /// A stable, machine-readable error code.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Code {
             $($(#[$doc])* $code,)*
         }
 
         impl Code {
-            /// Every code.
+            /// All codes.
             pub const ALL: &[Code] = &[$(Code::$code,)*];
 
-            /// The word.
+            /// Returns the code as it appears in responses.
             pub fn name(self) -> &'static str {
                 match self { $(Code::$code => $name,)* }
             }
 
-            /// The status that it is answered with.
+            /// Returns the HTTP status.
             pub fn status(self) -> StatusCode {
                 match self { $(Code::$code => StatusCode::$status,)* }
             }
 
-            /// Whether the same request can succeed later.
+            /// Whether the same request may succeed later.
             pub fn is_retryable(self) -> bool {
                 match self { $(Code::$code => $retryable,)* }
             }
 
-            /// The same for every problem of this code.
+            /// Returns the title, which is the same for every problem with this code.
             pub fn title(self) -> &'static str {
                 match self { $(Code::$code => $title,)* }
             }
@@ -50,166 +50,166 @@ macro_rules! codes {
 codes! {
     /// No key was given.
     KeyEmpty "key_empty" BAD_REQUEST false "the key is empty",
-    /// Over `KEY_BYTES_MAX`.
+    /// The key exceeds `KEY_BYTES_MAX`.
     KeyTooLong "key_too_long" BAD_REQUEST false "the key is too long",
-    /// A `%` without two hexadecimal digits after it.
+    /// A `%` is not followed by two hexadecimal digits.
     BadPercentEncoding "bad_percent_encoding" BAD_REQUEST false "the percent-encoding is malformed",
     /// A key in a path must be UTF-8.
     BadUtf8Key "bad_utf8_key" BAD_REQUEST false "the key in the path is not UTF-8",
-    /// A parameter that this route doesn't have.
+    /// The route does not have this parameter.
     UnknownQueryParameter "unknown_query_parameter" BAD_REQUEST false "unknown query parameter",
-    /// A parameter or header with a value that it can't have.
-    BadQueryValue "bad_query_value" BAD_REQUEST false "a parameter has an impossible value",
-    /// A cursor that wasn't made by this listing.
-    InvalidCursor "invalid_cursor" BAD_REQUEST false "the cursor is not one of this listing",
-    /// The body isn't the JSON that is wanted.
+    /// A parameter or header has an invalid value.
+    BadQueryValue "bad_query_value" BAD_REQUEST false "a parameter has an invalid value",
+    /// The cursor is malformed or belongs to another listing.
+    InvalidCursor "invalid_cursor" BAD_REQUEST false "the cursor is not valid for this listing",
+    /// The body is not valid JSON, or does not match the schema.
     MalformedJson "malformed_json" BAD_REQUEST false "the JSON is malformed",
-    /// A conditional header that can't be read.
+    /// A conditional header cannot be parsed.
     MalformedIfMatch "malformed_if_match" BAD_REQUEST false "the condition is malformed",
     /// The body ended early.
-    BodyIncomplete "body_incomplete" BAD_REQUEST false "the body did not arrive whole",
-    /// A name of a recipe that can't be one.
-    BadName "bad_name" BAD_REQUEST false "the name is not allowed",
-    /// A revision that was never granted.
+    BodyIncomplete "body_incomplete" BAD_REQUEST false "the request body is incomplete",
+    /// The name of a recipe object, user or role is invalid.
+    BadName "bad_name" BAD_REQUEST false "the name is invalid",
+    /// The oracle has not granted the revision yet.
     FutureRevision "future_revision" BAD_REQUEST false "the revision has not been granted yet",
-    /// A reader that is too slow.
+    /// The client reads a watch too slowly.
     Lagging "lagging" SERVICE_UNAVAILABLE true "the watch fell behind",
-    /// A revision that isn't kept any more.
+    /// The revision has been compacted.
     Compacted "compacted" GONE false "the revision is compacted",
     /// The node has not run long enough to map an age to a revision.
     AgeUnknown "age_unknown" CONFLICT true "no revision is known to be that old",
-    /// An Idempotency-Key that another request had before.
-    IdempotencyKeyReused "idempotency_key_reused" UNPROCESSABLE_ENTITY false "the idempotency key was given to another request",
-    /// A transaction that met an older one.
-    Conflict "conflict" CONFLICT true "an older transaction is in the way",
-    /// The group can't make sense of the request.
+    /// The `Idempotency-Key` was already used for a different request.
+    IdempotencyKeyReused "idempotency_key_reused" UNPROCESSABLE_ENTITY false "the idempotency key was used for a different request",
+    /// The transaction conflicts with an older one.
+    Conflict "conflict" CONFLICT true "the request conflicts with an older transaction",
+    /// The request failed validation.
     InvalidRequest "invalid_request" BAD_REQUEST false "the request is invalid",
-    /// An operation of a transaction asks for what can't be.
+    /// An operation of a transaction cannot be applied, such as an increment of text.
     Impossible "impossible" CONFLICT false "an operation of the transaction cannot be executed",
-    /// More than `BATCH_OPERATIONS_MAX`.
+    /// The batch exceeds `BATCH_OPERATIONS_MAX`.
     TooManyOperations "too_many_operations" BAD_REQUEST false "too many operations in one batch",
-    /// No such route.
-    NotFound "not_found" NOT_FOUND false "there is no such route",
-    /// No such key.
-    KeyNotFound "key_not_found" NOT_FOUND false "there is no such key",
-    /// No such lease, or it is over.
-    LeaseNotFound "lease_not_found" NOT_FOUND false "there is no such lease",
-    /// A lease with this id lives.
-    LeaseExists "lease_exists" CONFLICT false "the lease exists already",
-    /// Others hold the lock, and held it as long as the caller waited.
-    NotAcquired "not_acquired" CONFLICT true "the lock is held by others",
-    /// The lease of who waited is over.
-    SessionExpired "session_expired" CONFLICT false "the lease has ended",
-    /// A lock that is in use as another kind.
-    OtherKind "other_kind" CONFLICT false "the lock is in use as another kind",
-    /// The candidate isn't the leader.
-    NotLeading "not_leading" CONFLICT false "it does not lead",
-    /// There is no candidate.
-    NoLeader "no_leader" NOT_FOUND true "nobody leads",
-    /// A double barrier whose parties have begun.
-    Begun "begun" CONFLICT true "others have begun already",
-    /// There is one with this id.
-    Exists "exists" CONFLICT false "it exists already",
-    /// No such node of the cluster.
-    NodeNotFound "node_not_found" NOT_FOUND false "there is no such node",
-    /// No such data group.
-    GroupNotFound "group_not_found" NOT_FOUND false "there is no such group",
-    /// No such part of the ring.
-    VnodeNotFound "vnode_not_found" NOT_FOUND false "there is no such vnode",
-    /// The node has no replica that could do it.
-    BadTarget "bad_target" CONFLICT false "that node cannot do it",
-    /// The node has a replica of the group already.
-    ReplicaExists "replica_exists" CONFLICT false "the node has a replica of the group",
-    /// Replicas would find no other place.
+    /// The route does not exist.
+    NotFound "not_found" NOT_FOUND false "route not found",
+    /// The key does not exist.
+    KeyNotFound "key_not_found" NOT_FOUND false "key not found",
+    /// The lease does not exist or has expired.
+    LeaseNotFound "lease_not_found" NOT_FOUND false "lease not found",
+    /// A lease with this ID exists.
+    LeaseExists "lease_exists" CONFLICT false "the lease already exists",
+    /// Another client held the lock for the caller's entire wait.
+    NotAcquired "not_acquired" CONFLICT true "the lock is held by another client",
+    /// The waiter's lease expired or was revoked.
+    SessionExpired "session_expired" CONFLICT false "the lease has expired or was revoked",
+    /// The name is in use by a different kind of lock.
+    OtherKind "other_kind" CONFLICT false "the lock is in use as a different kind",
+    /// The candidate is not the leader.
+    NotLeading "not_leading" CONFLICT false "the candidate is not the leader",
+    /// The election has no candidates.
+    NoLeader "no_leader" NOT_FOUND true "the election has no leader",
+    /// The parties of a double barrier have already started.
+    Begun "begun" CONFLICT true "the other parties have already started",
+    /// The resource already exists.
+    Exists "exists" CONFLICT false "the resource already exists",
+    /// The node does not exist.
+    NodeNotFound "node_not_found" NOT_FOUND false "node not found",
+    /// The data group does not exist.
+    GroupNotFound "group_not_found" NOT_FOUND false "group not found",
+    /// The vnode does not exist.
+    VnodeNotFound "vnode_not_found" NOT_FOUND false "vnode not found",
+    /// The target node has no suitable replica.
+    BadTarget "bad_target" CONFLICT false "the node is not a valid target",
+    /// The node already has a replica of the group.
+    ReplicaExists "replica_exists" CONFLICT false "the node already has a replica of the group",
+    /// No other node could take the replicas.
     TooFewNodes "too_few_nodes" CONFLICT false "there are too few nodes",
-    /// The node has replicas.
-    NodeInUse "node_in_use" CONFLICT false "the node has replicas",
-    /// The node isn't dead.
+    /// The node still has replicas.
+    NodeInUse "node_in_use" CONFLICT false "the node still has replicas",
+    /// The node is not dead.
     NodeAlive "node_alive" CONFLICT false "the node is up",
-    /// Not all nodes run a release that knows what is asked for.
-    MixedVersions "mixed_versions" CONFLICT false "not all nodes have a release that can do it",
-    /// No other group could have the vnodes.
-    LastGroup "last_group" CONFLICT false "it is the last group that has vnodes",
-    /// Somebody is doing the same, or something that keeps it off.
-    InProgress "in_progress" CONFLICT true "it is under way already",
-    /// The cluster has changed since a plan was made.
+    /// Some nodes run a release that does not support the operation.
+    MixedVersions "mixed_versions" CONFLICT false "some nodes run a release that does not support this operation",
+    /// No other group could take the vnodes.
+    LastGroup "last_group" CONFLICT false "the group is the last one with vnodes",
+    /// The same or a conflicting operation is in progress.
+    InProgress "in_progress" CONFLICT true "the same or a conflicting operation is in progress",
+    /// The cluster has changed since the plan was made.
     StalePlan "stale_plan" PRECONDITION_FAILED false "the cluster has changed since the plan was made",
-    /// There are keys whose place a routing rule would change.
-    PrefixNotEmpty "prefix_not_empty" CONFLICT false "there are keys that the rule would move",
-    /// Nothing that is planned may begin.
-    Paused "paused" CONFLICT false "an operator has paused it",
-    /// A replica that lacks entries.
-    ReplicaBehind "replica_behind" SERVICE_UNAVAILABLE true "the replica is behind",
-    /// No such member.
-    MemberNotFound "member_not_found" NOT_FOUND false "there is no such member",
-    /// No such instance of a service.
-    InstanceNotFound "instance_not_found" NOT_FOUND false "there is no such instance",
-    /// A version that the limits have let go.
-    VersionGone "version_gone" GONE false "the version is not kept any more",
-    /// A version that there wasn't yet.
-    NoVersion "no_version" NOT_FOUND false "there is no such version yet",
-    /// Not at the version that was expected.
-    OtherVersion "other_version" PRECONDITION_FAILED false "it is at another version",
-    /// An offset that the retention has let go.
-    OffsetGone "offset_gone" GONE false "the offset is not kept any more",
-    /// An offset that there isn't yet.
+    /// A routing rule would relocate existing keys.
+    PrefixNotEmpty "prefix_not_empty" CONFLICT false "the rule would move existing keys",
+    /// An operator has paused planned changes.
+    Paused "paused" CONFLICT false "an operator has paused rebalancing",
+    /// The replica is missing log entries.
+    ReplicaBehind "replica_behind" SERVICE_UNAVAILABLE true "the replica is lagging",
+    /// The member does not exist.
+    MemberNotFound "member_not_found" NOT_FOUND false "member not found",
+    /// The service instance does not exist.
+    InstanceNotFound "instance_not_found" NOT_FOUND false "instance not found",
+    /// The retention limits have removed the version.
+    VersionGone "version_gone" GONE false "the version is no longer retained",
+    /// The version does not exist yet.
+    NoVersion "no_version" NOT_FOUND false "the version does not exist yet",
+    /// The current version is not the expected one.
+    OtherVersion "other_version" PRECONDITION_FAILED false "the current version is not the expected one",
+    /// Retention has removed the offset.
+    OffsetGone "offset_gone" GONE false "the offset is no longer retained",
+    /// The offset does not exist yet.
     BeyondEnd "beyond_end" BAD_REQUEST false "the offset is beyond the end",
-    /// An offset that is acknowledged.
-    Acknowledged "acknowledged" CONFLICT false "the offset is acknowledged already",
-    /// No such consumer.
-    NoConsumer "no_consumer" NOT_FOUND false "there is no such consumer",
-    /// Not under this key and token.
-    NotHeld "not_held" CONFLICT false "it is not held",
-    /// Rights are checked, and nobody has said who asks, or it can't be believed.
-    NotSignedIn "not_signed_in" UNAUTHORIZED false "sign in first",
-    /// The user has no right to it.
-    PermissionDenied "permission_denied" FORBIDDEN false "the user may not do this",
-    /// Nobody has to sign in, so there are no tokens.
-    NotGuarded "not_guarded" CONFLICT false "rights are not checked here",
-    /// Nobody could change users and roles any more.
-    RootNeeded "root_needed" CONFLICT false "the user and the role `root` are needed",
-    /// Of the user, or of a prefix.
-    LimitReached "limit_reached" TOO_MANY_REQUESTS true "a limit is reached",
-    /// No such user.
-    UserNotFound "user_not_found" NOT_FOUND false "there is no such user",
-    /// No such role.
-    RoleNotFound "role_not_found" NOT_FOUND false "there is no such role",
-    /// A browser asks on behalf of a page that isn't known here.
-    OtherSite "other_site" FORBIDDEN false "a page of another site may not do this",
-    /// The route has other methods.
-    MethodNotAllowed "method_not_allowed" METHOD_NOT_ALLOWED false "the method is not allowed here",
+    /// The offset is already acknowledged.
+    Acknowledged "acknowledged" CONFLICT false "the offset is already acknowledged",
+    /// The consumer does not exist.
+    NoConsumer "no_consumer" NOT_FOUND false "consumer not found",
+    /// No lock holder or barrier party has this key and token.
+    NotHeld "not_held" CONFLICT false "the lock or barrier entry is not held",
+    /// Authentication is enabled, and the credentials are missing or invalid.
+    NotSignedIn "not_signed_in" UNAUTHORIZED false "authentication is required",
+    /// The user lacks the required permission.
+    PermissionDenied "permission_denied" FORBIDDEN false "permission denied",
+    /// Authentication is disabled, so no tokens are issued.
+    NotGuarded "not_guarded" CONFLICT false "authentication is not enabled",
+    /// The change would leave no user who can manage users and roles.
+    RootNeeded "root_needed" CONFLICT false "the `root` user and role are required",
+    /// A user limit or a prefix quota was reached.
+    LimitReached "limit_reached" TOO_MANY_REQUESTS true "a limit or quota was reached",
+    /// The user does not exist.
+    UserNotFound "user_not_found" NOT_FOUND false "user not found",
+    /// The role does not exist.
+    RoleNotFound "role_not_found" NOT_FOUND false "role not found",
+    /// A browser sent a write from an origin that is not allowed.
+    OtherSite "other_site" FORBIDDEN false "the cross-site request is not allowed",
+    /// The route does not support the method.
+    MethodNotAllowed "method_not_allowed" METHOD_NOT_ALLOWED false "method not allowed",
     /// The body did not arrive in time.
     BodyTimeout "body_timeout" REQUEST_TIMEOUT true "the body did not arrive in time",
-    /// Older than what is remembered of requests.
-    Expired "expired" CONFLICT false "the request is older than what is remembered of requests",
-    /// The condition doesn't hold.
-    ConditionFailed "condition_failed" PRECONDITION_FAILED false "the condition does not hold",
-    /// Over `VALUE_BYTES_MAX`.
+    /// The request is too old to be deduplicated.
+    Expired "expired" CONFLICT false "the request is too old to be deduplicated",
+    /// The precondition failed.
+    ConditionFailed "condition_failed" PRECONDITION_FAILED false "the condition failed",
+    /// The value exceeds `VALUE_BYTES_MAX`.
     ValueTooLarge "value_too_large" PAYLOAD_TOO_LARGE false "the value is too large",
-    /// Over `REQUEST_BYTES_MAX`.
+    /// The body exceeds `REQUEST_BYTES_MAX`.
     BodyTooLarge "body_too_large" PAYLOAD_TOO_LARGE false "the request body is too large",
-    /// No media type, or a value that isn't of it.
-    BadContentType "bad_content_type" UNSUPPORTED_MEDIA_TYPE false "the content type is wrong for the value",
-    /// No majority, no leader, no node.
-    Unavailable "unavailable" SERVICE_UNAVAILABLE true "the key's group is not available",
+    /// The media type is invalid, or the value does not match it.
+    BadContentType "bad_content_type" UNSUPPORTED_MEDIA_TYPE false "the content type is invalid or does not match the value",
+    /// The group has no quorum, no leader or no reachable node.
+    Unavailable "unavailable" SERVICE_UNAVAILABLE true "the key's group is unavailable",
     /// Queues are full.
     Busy "busy" SERVICE_UNAVAILABLE true "too many requests are waiting",
-    /// Under way when the deadline passed.
-    Deadline "deadline" GATEWAY_TIMEOUT true "the deadline passed",
+    /// The deadline passed while the request was in flight.
+    Deadline "deadline" GATEWAY_TIMEOUT true "deadline exceeded",
     /// A disk is full.
     NoSpace "no_space" INSUFFICIENT_STORAGE false "no space left on a node's disk",
 }
 
-/// One refused or failed request.
+/// The error of a rejected or failed request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     pub(crate) code: Code,
     detail: Cow<'static, str>,
     outcome: Option<Outcome>,
-    /// After a failed condition: the key's revision, 0 if it is absent.
+    /// For a failed condition, the key's current revision, or 0 if the key does not exist.
     found: Option<u64>,
     allow: Option<&'static str>,
-    /// The connection can't be used again: an unread body stands in it.
+    /// Whether the connection must be closed because part of the request body is unread.
     pub(crate) closes: bool,
 }
 
@@ -220,7 +220,7 @@ impl fmt::Display for Problem {
 }
 
 impl Problem {
-    /// With an explanation for people.
+    /// Creates a problem with a human-readable detail.
     pub fn new(code: Code, detail: impl Into<Cow<'static, str>>) -> Problem {
         Problem {
             code,
@@ -232,7 +232,7 @@ impl Problem {
         }
     }
 
-    /// What is wrong, in a word.
+    /// Returns the error code.
     pub fn code(&self) -> Code {
         self.code
     }
@@ -254,12 +254,12 @@ impl Problem {
             allow: Some(allow),
             ..Problem::new(
                 Code::MethodNotAllowed,
-                format!("this route has the methods {allow}"),
+                format!("this route supports only {allow}"),
             )
         }
     }
 
-    /// For a write: what is refused is not applied, unless it says otherwise.
+    /// Marks the problem as the error of a write. The outcome defaults to `NotApplied`.
     pub(crate) fn of_write(mut self) -> Problem {
         self.outcome.get_or_insert(Outcome::NotApplied);
         self
@@ -271,7 +271,7 @@ impl Problem {
         object.end();
     }
 
-    /// The same into an object that has other fields too.
+    /// Writes the problem's fields into an existing object.
     pub(crate) fn write_fields(&self, object: &mut Object<'_>) {
         let kind = ["urn:caucus:problem:", self.code.name()].concat();
         object.text("type", &kind);
@@ -307,7 +307,7 @@ impl Problem {
             headers.insert(CONNECTION, HeaderValue::from_static("close"));
         }
         if self.code == Code::NotSignedIn {
-            // Not `Basic`, at which browsers ask for a password themselves.
+            // `Basic` would make browsers show their own password prompt.
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         if matches!(
@@ -320,7 +320,7 @@ impl Problem {
     }
 }
 
-/// As [`Problem::write_fields`] writes it.
+/// Returns the schema of the output of [`Problem::write_fields`].
 pub(super) fn described() -> Fields {
     let codes: Vec<&str> = Code::ALL.iter().map(|code| code.name()).collect();
     let mut code = word(&codes.join(" "));
@@ -336,7 +336,7 @@ pub(super) fn described() -> Fields {
         .numbers("found_revision?")
 }
 
-/// A body, a parameter or a field that can't be.
+/// Returns the error for an invalid body, parameter or field.
 pub(crate) fn invalid(why: impl Into<Cow<'static, str>>) -> Problem {
     Problem::new(Code::InvalidRequest, why)
 }

@@ -1,9 +1,9 @@
-//! The most that there may be below a prefix.
+//! Quotas on key prefixes.
 //!
 //! | route | |
 //! |---|---|
-//! | `GET /v1/quotas` | all quotas, and what there is |
-//! | `PUT`, `DELETE /v1/quotas?prefix=` | the one of a prefix |
+//! | `GET /v1/quotas` | lists all quotas with their usage |
+//! | `PUT`, `DELETE /v1/quotas?prefix=` | sets or removes the quota on a prefix |
 
 use std::sync::Arc;
 
@@ -28,14 +28,14 @@ use super::reply::{self, Answer};
 const QUOTAS: &str = "/v1/quotas";
 const PARAMS: &[&str] = &["prefix", "prefix64", "timeout"];
 
-/// The most that there may be; one of them at least.
+/// The limits of a quota. At least one is required.
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "QuotaSet")]
 struct Wanted {
-    /// Keys.
+    /// The maximum number of keys.
     keys: Option<u64>,
-    /// Bytes of keys and values, without what they were before.
+    /// The maximum bytes of keys and values, excluding history.
     bytes: Option<u64>,
 }
 
@@ -53,43 +53,34 @@ pub(super) fn operations() -> Vec<Operation> {
         Code::MixedVersions,
     ];
     vec![
-        openapi::get(
-            "list_quotas",
-            QUOTAS,
-            "The most that there may be below prefixes",
-        )
-        .query(&PARAMS[2..])
-        .gives(200, quotas.clone())
-        .fails(&codes[..2]),
-        openapi::put(
-            "set_quota",
-            QUOTAS,
-            "Says how much there may be below a prefix",
-        )
-        .query(PARAMS)
-        .takes::<Wanted>()
-        .example(json!({ "keys": 10_000, "bytes": 64 << 20 }))
-        .gives(200, quotas.clone())
-        .fails(codes),
-        openapi::delete(
-            "remove_quota",
-            QUOTAS,
-            "Lets there be as much below a prefix as fits",
-        )
-        .query(PARAMS)
-        .gives(200, quotas)
-        .fails(codes),
+        openapi::get("list_quotas", QUOTAS, "Lists quotas and their usage")
+            .query(&PARAMS[2..])
+            .gives(200, quotas.clone())
+            .fails(&codes[..2]),
+        openapi::put("set_quota", QUOTAS, "Sets the quota on a prefix")
+            .query(PARAMS)
+            .takes::<Wanted>()
+            .example(json!({ "keys": 10_000, "bytes": 64 << 20 }))
+            .gives(200, quotas.clone())
+            .fails(codes),
+        openapi::delete("remove_quota", QUOTAS, "Removes the quota on a prefix")
+            .query(PARAMS)
+            .gives(200, quotas)
+            .fails(codes),
     ]
 }
 
-/// Answers all of them.
+/// Handles the quota routes.
 pub(super) async fn handle(
     router: &Frontend,
     parts: &Parts,
     payload: &mut Payload,
 ) -> Result<Answer, Problem> {
     if parts.uri.path() != QUOTAS {
-        return Err(Problem::new(Code::NotFound, "there is only `/v1/quotas`"));
+        return Err(Problem::new(
+            Code::NotFound,
+            "there is no such route; use `/v1/quotas`",
+        ));
     }
     let is_read = parts.method == Method::GET;
     let known_params = if is_read { &PARAMS[2..] } else { PARAMS };
@@ -100,7 +91,7 @@ pub(super) async fn handle(
             Method::PUT => {
                 let wanted: Wanted = body::parse(&payload.read().await?)?;
                 if wanted.keys.unwrap_or(0) == 0 && wanted.bytes.unwrap_or(0) == 0 {
-                    return Err(invalid("a quota has a number of `keys` or `bytes` above 0"));
+                    return Err(invalid("a quota needs `keys` or `bytes` greater than 0"));
                 }
                 wanted
             }

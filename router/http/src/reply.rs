@@ -1,4 +1,4 @@
-//! Answers that went well.
+//! Builders for successful responses.
 
 use bytes::Bytes;
 use caucus_api::shard::Position;
@@ -9,13 +9,13 @@ use http_body_util::{Either, Full};
 
 use super::json::Object;
 
-/// The answer of every handler.
+/// A buffered response, as handlers return it.
 pub type Answer = Response<Full<Bytes>>;
 
-/// The body of an answer: nearly always one buffer.
+/// A response body: usually one buffer, otherwise a stream.
 pub(crate) type Body = Either<Full<Bytes>, axum::body::Body>;
 
-/// The store's revision at which an answer was true.
+/// The header for the store revision at which the response is valid.
 const REVISION: HeaderName = HeaderName::from_static("caucus-revision");
 const POSITION: HeaderName = HeaderName::from_static("caucus-position");
 
@@ -23,45 +23,45 @@ pub(crate) fn json(status: StatusCode, body: Vec<u8>) -> Answer {
     typed(status, HeaderValue::from_static("application/json"), body)
 }
 
-/// An object with the fields that `write` writes.
+/// Returns a JSON object response, with `write` producing its fields.
 pub(crate) fn object(status: StatusCode, write: impl FnOnce(&mut Object<'_>)) -> Answer {
     let mut body = Vec::new();
     super::json::object(&mut body, write);
     json(status, body)
 }
 
-/// The same, as of a revision.
+/// Returns a JSON object response with a revision header.
 pub(crate) fn object_at(revision: Revision, write: impl FnOnce(&mut Object<'_>)) -> Answer {
     let mut answer = object(StatusCode::OK, write);
     set_revision(answer.headers_mut(), revision);
     answer
 }
 
-/// JSON, as of a revision.
+/// Returns a JSON response with a revision header.
 pub(crate) fn json_at(body: Vec<u8>, revision: Revision) -> Answer {
     let mut answer = json(StatusCode::OK, body);
     set_revision(answer.headers_mut(), revision);
     answer
 }
 
-/// It is done, as of a revision, and there is nothing more to say.
+/// Returns 204 No Content with a revision header.
 pub(crate) fn done_at(revision: Revision) -> Answer {
     let mut answer = empty(StatusCode::NO_CONTENT);
     set_revision(answer.headers_mut(), revision);
     answer
 }
 
-/// `{"what": true}`, as of a revision.
+/// Returns `{"<what>": true}` with a revision header.
 pub(crate) fn true_at(what: &str, revision: Revision) -> Answer {
     object_at(revision, |object| object.boolean(what, true))
 }
 
-/// An answer of one piece.
+/// Wraps a buffered response.
 pub(crate) fn whole(answer: Answer) -> Response<Body> {
     answer.map(Either::Left)
 }
 
-/// An answer that goes on.
+/// Wraps a streaming response.
 pub(crate) fn streamed(answer: Response<axum::body::Body>) -> Response<Body> {
     answer.map(Either::Right)
 }
@@ -85,21 +85,21 @@ pub(crate) fn set_revision(headers: &mut HeaderMap, revision: Revision) {
     headers.insert(REVISION, HeaderValue::from(revision.0));
 }
 
-/// Sets the place of an answer in the log of its group, as a dictionary (RFC 9651).
+/// Sets the response's position in its group's log, as a structured dictionary (RFC 9651).
 pub(crate) fn set_position(headers: &mut HeaderMap, position: Option<Position>) {
     let Some(at) = position else { return };
     let text = format!(
         "group={}, epoch={}, term={}, index={}",
         at.group, at.epoch, at.term, at.index
     );
-    // Letters and digits always make a header value.
+    // Letters and digits are always a valid header value.
     if let Ok(text) = HeaderValue::try_from(text) {
         headers.insert(POSITION, text);
     }
 }
 
 pub(crate) fn set_etag(headers: &mut HeaderMap, revision: u64) {
-    // Digits and quotes always make a header value.
+    // Digits and quotes are always a valid header value.
     if let Ok(tag) = HeaderValue::try_from(format!("\"{revision}\"")) {
         headers.insert(ETAG, tag);
     }

@@ -34,7 +34,7 @@ macro_rules! routes {
         }
     };
     ($($route:ident $name:expr,)*) => {
-        /// A place in the HTTP API: a label of bounded number.
+        /// An HTTP API route, used as a metric label of bounded cardinality.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub(crate) enum Route {
             $($route,)*
@@ -43,7 +43,7 @@ macro_rules! routes {
 
         pub(crate) const ROUTES: usize = [$($name,)*].len() + Recipe::COUNT;
 
-        /// All but the recipes.
+        /// All routes except those of recipes.
         #[cfg(test)]
         pub(crate) const OWN_ROUTES: &[Route] = &[$(Route::$route,)*];
 
@@ -55,7 +55,7 @@ macro_rules! routes {
                 }
             }
 
-            /// Its place in the table of handles.
+            /// Returns the route's index in the table of handles.
             pub(crate) fn index(self) -> usize {
                 enum Place { $($route,)* Recipe }
                 match self {
@@ -106,7 +106,7 @@ routes! {
 }
 
 impl Route {
-    /// Whether operators change something there.
+    /// Whether the route has operator endpoints that modify the cluster.
     pub(crate) fn is_operated(self) -> bool {
         matches!(
             self,

@@ -1,8 +1,9 @@
-//! Requests that browsers make for the pages of other sites.
+//! CORS and protection against cross-site request forgery (CSRF).
 //!
-//! Whoever reaches a node may write, and a browser reaches what its user does: any page that is open there could have it write
-//! here. Browsers say on whose behalf they ask, so those requests are told apart, and only pages of the origins that are
-//! configured may change anything, or read answers. Programs don't send these headers, and never notice.
+//! Without authentication, any client that can reach a node may write, and a browser can reach whatever its user can.
+//! Any open web page could therefore make the browser write to the cluster. Browsers send the page's origin, so only
+//! pages from configured origins may write or read responses. Other clients do not send these headers and are
+//! unaffected.
 
 use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
@@ -15,19 +16,19 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use super::problem::{Code, Problem};
 use super::reply::{self, Answer};
 
-/// What a browser says of the page that asks. Pages can't change it.
+/// The header in which a browser reports how the page's origin relates to the server. Pages cannot forge it.
 const FETCH_SITE: &str = "sec-fetch-site";
-/// Any origin, where it is configured.
+/// The wildcard that allows every origin.
 const ANY: &str = "*";
 const METHODS: &str = "GET, HEAD, PUT, POST, DELETE";
-/// Browsers ask again after so many seconds.
+/// The time for which browsers may cache a preflight response, in seconds.
 const ASK_AGAIN_S: &str = "600";
 
-/// The origins whose pages may do what programs may: `https://HOST[:PORT]`, or `*` for all.
+/// The allowed origins: `https://HOST[:PORT]`, or `*` for all.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Sites(Vec<String>);
 
-/// A request for a page of a configured origin.
+/// A cross-origin request from an allowed origin.
 #[derive(Debug)]
 pub(super) struct Guest {
     origin: HeaderValue,
@@ -38,8 +39,8 @@ impl Sites {
         Sites(origins)
     }
 
-    /// Whether a page of another site asks; an error if it may not. One that only reads gets an answer that its browser keeps
-    /// from it.
+    /// Checks a request's origin. Returns `Some` for an allowed foreign origin, and an error for a write from any other
+    /// foreign origin. Reads pass, because the browser hides the response from the page.
     pub(super) fn examine(&self, parts: &Parts) -> Result<Option<Guest>, Problem> {
         let Some(origin) = parts.headers.get(ORIGIN) else {
             return Ok(None);
@@ -60,17 +61,15 @@ impl Sites {
         let shown = String::from_utf8_lossy(origin.as_bytes());
         Err(Problem::new(
             Code::OtherSite,
-            format!(
-                "a browser asks for a page of {shown}, which http.origins doesn't name: it may change nothing here"
-            ),
+            format!("cross-site write rejected: the origin {shown} is not listed in http.origins"),
         ))
     }
 }
 
-/// The console's own requests, and those that a user makes by hand.
+/// Whether the request is same-origin, like the console's, or was initiated directly by the user.
 fn is_own(parts: &Parts, origin: &HeaderValue) -> bool {
     let said = parts.headers.get(FETCH_SITE);
-    // Behind a proxy the host can be another one than the browser knows, and the browser is right.
+    // A proxy may rewrite the host, so trust the browser's header first.
     if said.is_some_and(|said| said == "same-origin" || said == "none") {
         return true;
     }
@@ -89,7 +88,7 @@ fn is_own(parts: &Parts, origin: &HeaderValue) -> bool {
 }
 
 impl Guest {
-    /// The answer to a browser that asks whether its page may do something.
+    /// Returns the response to a CORS preflight, or `None` for any other request.
     pub(super) fn permit(&self, parts: &Parts) -> Option<Answer> {
         let asks = parts.method == Method::OPTIONS
             && parts.headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD);
@@ -111,7 +110,7 @@ impl Guest {
         })
     }
 
-    /// Lets the page see an answer.
+    /// Adds the CORS headers that let the page read the response.
     pub(super) fn show(self, headers: &mut HeaderMap) {
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, self.origin);
         headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(ANY));
@@ -134,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn only_pages_of_other_sites_are_kept_from_writing() {
+    fn only_writes_from_unlisted_origins_are_rejected() {
         let sites = Sites::new(vec!["https://ops.example.org".to_owned()]);
         for (method, headers, writes) in [
             ("POST", &[][..], true),
@@ -168,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_that_may_write_is_told_so_and_sees_answers() {
+    fn an_allowed_origin_gets_preflight_and_cors_headers() {
         let asked = asked(
             "OPTIONS",
             &[
@@ -181,7 +180,7 @@ mod tests {
         assert!(matches!(nobody, Ok(None)));
         let everybody = Sites::new(vec![ANY.to_owned()]);
         let guest = everybody.examine(&asked).ok().flatten().expect("a guest");
-        let mut answer = guest.permit(&asked).expect("an answer");
+        let mut answer = guest.permit(&asked).expect("a preflight response");
         guest.show(answer.headers_mut());
         let said = |name: &str| answer.headers()[name].to_str().expect("text").to_owned();
         assert_eq!(answer.status(), StatusCode::NO_CONTENT);

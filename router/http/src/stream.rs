@@ -1,8 +1,7 @@
-//! A whole listing as a stream: `GET /v1/kv` with `Accept: application/x-ndjson`.
+//! Streams a whole listing: `GET /v1/kv` with `Accept: application/x-ndjson`.
 //!
-//! One line of JSON for each item, all at one revision, and a last line that says so: without it the
-//! stream was cut. A page is asked for when the one before has been sent, so however many keys there are,
-//! one page of them is in memory.
+//! Each item is one line of JSON, and all are read at one revision. A final line marks the end; without it, the stream
+//! was truncated. The next page is fetched only after the previous one is sent, so at most one page is in memory.
 
 use std::convert::Infallible;
 
@@ -24,17 +23,17 @@ use super::params::Params;
 use super::problem::Problem;
 use super::reply;
 
-/// The media type of lines of JSON.
+/// The media type of newline-delimited JSON.
 pub(crate) const NDJSON: &str = "application/x-ndjson";
 
-/// Whether lines are asked for: they are what is named first.
+/// Whether NDJSON is the first media type in the `Accept` header.
 pub(crate) fn is_asked_for(headers: &HeaderMap) -> bool {
     let accepted = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
     let first = accepted.and_then(|accepted| accepted.split([',', ';']).next());
     first.is_some_and(|first| first.trim().eq_ignore_ascii_case(NDJSON))
 }
 
-/// Begins a stream; what is wrong with the request, or with its first page, is told before it.
+/// Starts a stream. An invalid request or a failure of the first page returns an error response instead.
 pub(crate) async fn begin(router: &Frontend, parts: &Parts) -> Result<Response<Body>, Problem> {
     let params = Params::parse(parts.uri.query(), listing::PARAMS)?;
     let limit_max = usize::MAX >> 1;
@@ -67,10 +66,10 @@ fn lines(chunks: impl Stream<Item = Bytes>) -> impl Stream<Item = Result<Bytes, 
     futures::StreamExt::map(chunks, Ok)
 }
 
-/// The rest of a listing.
+/// The remaining part of a listing.
 struct Rest {
     router: Frontend,
-    /// Of each page.
+    /// The timeout per page.
     timeout: std::time::Duration,
     listing: Listing,
     left: usize,
@@ -142,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_asked_for_by_what_is_named_first() {
+    fn ndjson_is_selected_by_the_first_accepted_type() {
         for (accept, lines) in [
             ("application/x-ndjson", true),
             ("Application/X-NDJSON; q=0.9, */*", true),

@@ -1,7 +1,7 @@
-//! Requests that took long, and those that somebody traces.
+//! The slow request log and request tracing.
 //!
-//! A client that traces its request says so in the header [`traceparent`](https://www.w3.org/TR/trace-context/); the request's
-//! way through router and groups becomes a part of that trace. Others are traced now and then, if the node is told to.
+//! If a client sends the [`traceparent`](https://www.w3.org/TR/trace-context/) header, the request's path through the
+//! router and the groups becomes part of that trace. Other requests are sampled at the configured rate.
 
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
@@ -12,50 +12,51 @@ use caucus_router::{Attempt, Trace};
 use http::{HeaderMap, StatusCode};
 use tokio::time::Instant;
 
-/// Slow requests that are logged in a second: when a group has no leader there are many, and all alike.
+/// The maximum number of slow requests logged per second. A leaderless group causes many similar ones.
 const LOGGED_MAX: u64 = 10;
-/// Of a slow request, attempts are told that took this part of what counts as slow, or more.
+/// The slow request log lists only attempts that took at least `1 / PARTS` of the slow threshold.
 const PARTS: u32 = 20;
 
-/// What becomes of requests that have ended.
+/// Options for the slow request log and tracing.
 #[derive(Clone, Default)]
 pub struct Traces {
-    /// Those for which groups took so long are logged; zero: none are.
+    /// Requests that spend at least this long in groups are logged. Zero disables the log.
     pub slow: Duration,
-    /// One of so many is traced though its client doesn't ask for it; 0: none is.
+    /// One in this many requests without a `traceparent` is sampled. 0 disables sampling.
     pub one_in: u64,
-    /// Takes what was traced; `None`: nothing is.
+    /// Receives completed traces. `None` disables tracing.
     pub sink: Option<Arc<dyn Fn(Traced) + Send + Sync>>,
 }
 
-/// A request that was traced.
+/// A completed, traced request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Traced {
-    /// The trace and the span that it is a part of, as its client says; `None`: a trace begins with it.
+    /// The client's trace and parent span; `None` if the request starts a new trace.
     pub parent: Option<TraceParent>,
-    /// As `PUT /v1/kv/{key}`.
+    /// The method and route, such as `PUT /v1/kv/{key}`.
     pub name: String,
-    /// Of the answer.
+    /// The response status.
     pub status: StatusCode,
-    /// From its head to that of the answer.
+    /// The time from the request headers to the response headers.
     pub took: Duration,
-    /// What it asked of groups.
+    /// The attempts that the router sent to groups.
     pub attempts: Vec<Attempt>,
 }
 
-/// The place in a trace.
+/// A parsed `traceparent` header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TraceParent {
-    /// Of the trace.
+    /// The trace ID.
     pub trace: [u8; 16],
-    /// Of the span.
+    /// The parent span ID.
     pub span: [u8; 8],
-    /// Whether its client records it.
+    /// Whether the client samples the trace.
     pub is_sampled: bool,
 }
 
 impl TraceParent {
-    /// Reads the header; `None`: there is none, or it is to be ignored, as the standard says of one that can't be read.
+    /// Parses the header. Returns `None` if it is missing or invalid, because the standard requires ignoring invalid
+    /// values.
     pub fn read(headers: &HeaderMap) -> Option<TraceParent> {
         let text = headers.get("traceparent")?.to_str().ok()?.trim();
         let mut parts = text.split('-');
@@ -73,7 +74,7 @@ impl TraceParent {
     }
 }
 
-/// So many bytes in lower case, and nothing else.
+/// Decodes exactly `BYTES` bytes of lowercase hexadecimal.
 fn hex<const BYTES: usize>(text: &str) -> Option<[u8; BYTES]> {
     let digits = text.as_bytes();
     let is_lower = |digit: &u8| matches!(digit, b'0'..=b'9' | b'a'..=b'f');
@@ -88,19 +89,19 @@ fn hex<const BYTES: usize>(text: &str) -> Option<[u8; BYTES]> {
     Some(bytes)
 }
 
-/// A request that is watched.
+/// The trace of a request in flight.
 pub(super) struct Watched {
     pub(super) trace: Arc<Trace>,
     parent: Option<TraceParent>,
     is_sampled: bool,
 }
 
-/// Watches the requests of a client port.
+/// Traces the requests of a client port and logs slow ones.
 #[derive(Default)]
 pub(super) struct Watcher {
     traces: Traces,
     seen: AtomicU64,
-    /// The second in which slow ones were logged last, and their number in it.
+    /// The second in which a slow request was last logged, and the count within that second.
     logged: (AtomicU64, AtomicU64),
     born: Option<Instant>,
 }
@@ -114,7 +115,7 @@ impl Watcher {
         }
     }
 
-    /// Begins to watch a request; `None`: nobody wants to know of it.
+    /// Starts a trace. Returns `None` if the request is not sampled and the slow request log is disabled.
     pub(super) fn begin(&self, headers: &HeaderMap, started: Instant) -> Option<Watched> {
         let Traces { slow, one_in, sink } = &self.traces;
         let parent = sink.as_ref().and_then(|_| TraceParent::read(headers));
@@ -140,7 +141,7 @@ impl Watcher {
         })
     }
 
-    /// Ends it. `name`: its method and its route.
+    /// Finishes a trace. `name` is the request's method and route.
     pub(super) fn end(
         &self,
         watched: &Watched,
@@ -176,7 +177,7 @@ impl Watcher {
     }
 }
 
-/// Attempts for eyes.
+/// Formats attempts for the log.
 struct Told<'a>(&'a [Attempt]);
 
 impl fmt::Display for Told<'_> {
@@ -197,8 +198,8 @@ impl fmt::Display for Told<'_> {
     }
 }
 
-/// The parts of an attempt that the leader has measured, with their names and lengths in microseconds. What is missing was on
-/// the way between the nodes.
+/// Returns the phases of an attempt that the leader measured, with their durations in microseconds. The remaining time
+/// was spent between nodes.
 pub fn steps_of(attempt: &Attempt) -> Vec<(&'static str, u64)> {
     let timing = attempt.timing;
     let [taken, ordered, answered] =
@@ -219,7 +220,7 @@ fn steps(attempt: &Attempt) -> String {
     let mut text = String::new();
     for (number, (name, took)) in steps_of(attempt).into_iter().enumerate() {
         let before = if number == 0 { " (" } else { ", " };
-        // Writing to a string can't fail.
+        // Writing to a `String` cannot fail.
         let _ = write!(text, "{before}{name} {} ms", took / 1000);
     }
     if !text.is_empty() {
@@ -242,12 +243,12 @@ mod tests {
     }
 
     #[test]
-    fn a_parent_is_read_as_the_standard_has_it() {
+    fn traceparent_is_parsed_according_to_the_standard() {
         let (trace, span) = ("4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7");
-        let found = read(&format!("00-{trace}-{span}-01")).expect("it is right");
+        let found = read(&format!("00-{trace}-{span}-01")).expect("the header is valid");
         assert!(found.is_sampled && found.span[1] == 0xf0 && found.trace[0] == 0x4b);
         assert!(read(&format!("00-{trace}-{span}-00")).is_some_and(|found| !found.is_sampled));
-        // A later version may say more.
+        // A future version may add fields.
         assert!(read(&format!("01-{trace}-{span}-01-more")).is_some());
         for wrong in [
             format!("00-{trace}-{span}-01-more"),
@@ -263,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn eyes_see_where_the_time_went() {
+    fn attempts_are_formatted_with_their_phases() {
         let attempt = |failure, [taken_us, ordered_us, answered_us]: [u32; 3]| Attempt {
             group: GroupId(3),
             node: NodeId(2),
@@ -290,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn of_many_slow_ones_few_are_logged() {
+    fn the_slow_request_log_is_rate_limited() {
         let watcher = Watcher::new(Traces::default());
         let logged = (0..100).filter(|_| watcher.may_log()).count() as u64;
         assert!((LOGGED_MAX..=2 * LOGGED_MAX).contains(&logged), "{logged}");

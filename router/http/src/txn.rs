@@ -1,5 +1,5 @@
-//! Transactions: `POST /v1/txn`. If all compares hold the operations of `then` are executed, else those of
-//! `else`; all at one revision, or none.
+//! Transactions: `POST /v1/txn`. The `then` operations are executed if all compares succeed, and the `else` operations
+//! otherwise. They are applied atomically at one revision.
 
 use bytes::Bytes;
 use caucus_access::Frontend;
@@ -42,7 +42,7 @@ struct TxnBody<'a> {
     otherwise: Vec<OpBody<'a>>,
 }
 
-/// A key or all keys with a prefix.
+/// A single key, or all keys with a prefix.
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[schemars(rename = "TxnSpan")]
 struct SpanBody<'a> {
@@ -170,7 +170,7 @@ pub(super) fn operations() -> Vec<Route> {
             .list("results", openapi::refer("TxnResult"))
     };
     let done = branch().numbers("revision").booleans("results_forgotten?");
-    let summary = "Compares, then operations, all at one revision";
+    let summary = "Evaluates compares and executes operations atomically";
     vec![
         openapi::post("transact", "/v1/txn", summary)
             .query(TIMEOUT)
@@ -191,7 +191,7 @@ pub(super) fn operations() -> Vec<Route> {
     ]
 }
 
-/// Answers a transaction.
+/// Handles `POST /v1/txn`.
 pub(super) async fn handle(
     router: &Frontend,
     parts: &Parts,
@@ -228,7 +228,7 @@ fn parse(body: &Bytes) -> Result<Txn, Problem> {
     if count == 0 {
         return Err(Problem::new(
             Code::InvalidRequest,
-            "a transaction has operations",
+            "the transaction is empty",
         ));
     }
     Ok(txn)
@@ -252,7 +252,7 @@ fn txn_of(parsed: TxnBody<'_>, body: &Bytes, count: &mut usize) -> Result<Txn, P
     if *count > TXN_OPERATIONS_MAX {
         return Err(Problem::new(
             Code::TooManyOperations,
-            format!("a transaction has at most {TXN_OPERATIONS_MAX} operations and compares"),
+            format!("a transaction may have at most {TXN_OPERATIONS_MAX} operations and compares"),
         ));
     }
     Ok(Txn {
@@ -272,7 +272,7 @@ fn span_of(span: SpanBody<'_>, body: &Bytes) -> Result<Span, Problem> {
     if span.key.is_some() || span.key64.is_some() {
         return Err(Problem::new(
             Code::KeyEmpty,
-            "give a key or a prefix, not both",
+            "`key` and `prefix` are mutually exclusive",
         ));
     }
     let start = prefix.bytes(body);
@@ -301,7 +301,7 @@ fn compare_of(compare: CompareBody<'_>, body: &Bytes) -> Result<Compare, Problem
         compare.count.map(Target::Count),
     ];
     let mut targets: Vec<Target> = targets.into_iter().flatten().collect();
-    // Beside another one `null` is none.
+    // If another target is given, `null` means that `value` is omitted.
     let value = compare.value;
     let value = value.filter(|value| targets.is_empty() || value.get() != "null");
     if value.is_some() || compare.value64.is_some() {
@@ -313,7 +313,7 @@ fn compare_of(compare: CompareBody<'_>, body: &Bytes) -> Result<Compare, Problem
     let (Some(target), None) = (targets.next(), targets.next()) else {
         return Err(Problem::new(
             Code::InvalidRequest,
-            "a compare has one of version, revision, create_revision, number, count and value",
+            "a compare needs exactly one of version, revision, create_revision, number, count and value",
         ));
     };
     let relation = match compare.is {
@@ -384,23 +384,23 @@ fn place_of(put: PutBody<'_>, body: &Bytes) -> Result<Place, Problem> {
 
 pub(super) fn impossible(problem: &shard::Problem) -> Problem {
     let why = match problem.kind() {
-        ProblemKind::None => "it cannot be executed",
-        ProblemKind::KeyNotFound => "its key is not there",
-        ProblemKind::NotAnInteger => "its value is not a decimal 64-bit integer",
-        ProblemKind::Overflow => "its result does not fit into 64 bits",
-        ProblemKind::TooLarge => "its result is too large a value",
-        ProblemKind::Compacted => "its revision is compacted",
-        ProblemKind::FutureRevision => "its revision has not been granted yet",
-        ProblemKind::LeaseNotFound | ProblemKind::LeaseNotOpen => "its lease is not there",
-        ProblemKind::LeaseExists => "its lease lives already",
-        ProblemKind::LeaseHasKeys => "its lease holds other keys",
-        ProblemKind::TooManyKeys => "it touches too many keys",
+        ProblemKind::None => "the operation cannot be executed",
+        ProblemKind::KeyNotFound => "the key does not exist",
+        ProblemKind::NotAnInteger => "the value is not a decimal 64-bit integer",
+        ProblemKind::Overflow => "the result overflows a 64-bit integer",
+        ProblemKind::TooLarge => "the resulting value is too large",
+        ProblemKind::Compacted => "the revision is compacted",
+        ProblemKind::FutureRevision => "the revision has not been granted yet",
+        ProblemKind::LeaseNotFound | ProblemKind::LeaseNotOpen => "the lease does not exist",
+        ProblemKind::LeaseExists => "the lease already exists",
+        ProblemKind::LeaseHasKeys => "the lease has other keys",
+        ProblemKind::TooManyKeys => "the operation touches too many keys",
         ProblemKind::TooManyBytes => {
-            "the transaction reads and replaces too many bytes; it may fewer while a disk is nearly full"
+            "the transaction reads and replaces too many bytes; the limit is lower while a disk is nearly full"
         }
         ProblemKind::Znode => NODE_OF_TREE,
         ProblemKind::DependsOnWay => {
-            "it depends on what a transaction inside may write, which several groups can't do"
+            "the operation depends on a write in a nested transaction, which is not supported across groups"
         }
     };
     let code = match problem.kind() {

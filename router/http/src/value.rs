@@ -1,4 +1,4 @@
-//! Values in JSON bodies: `value`, or `value64`, and its `content_type`.
+//! Values in JSON bodies: `value` or `value64`, with a `content_type`.
 
 use bytes::Bytes;
 use serde::de::{Deserialize, Deserializer, Error as _};
@@ -8,7 +8,7 @@ use super::batch::Text;
 use super::problem::{Code, Problem};
 use super::{key, media};
 
-/// For `deserialize_with` beside `default`: `null` is a value too.
+/// Deserializes `null` as a value rather than as `None`; use it as `deserialize_with` together with `default`.
 pub(crate) fn given<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<&'de RawValue>, D::Error> {
@@ -17,14 +17,14 @@ pub(crate) fn given<'de, D: Deserializer<'de>>(
         .map_err(D::Error::custom)
 }
 
-/// The value that a body gives, as it stands there, with its type. A string is text unless its type says JSON;
-/// everything else is JSON.
+/// Returns the value in a body and its media type. A string is text unless its type is JSON. Any other value is JSON
+/// and is kept verbatim.
 pub(crate) fn of<'a>(
     (value, value64): (Option<&'a RawValue>, Option<Text<'a>>),
     content_type: Option<&'a str>,
     body: &Bytes,
 ) -> Result<(Bytes, &'a str), Problem> {
-    // Beside the other one `null` is none.
+    // If `value64` is given, `null` means that `value` is omitted.
     let value = value.filter(|value| value64.is_none() || value.get() != "null");
     match (value, value64) {
         (Some(value), None) => json(value, content_type, body),
@@ -35,7 +35,7 @@ pub(crate) fn of<'a>(
         }
         (Some(_), Some(_)) | (None, None) => Err(Problem::new(
             Code::MalformedJson,
-            "there is one of `value` and `value64`",
+            "exactly one of `value` and `value64` is required",
         )),
     }
 }
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_kept_as_they_are_written() {
+    fn values_are_stored_verbatim() {
         let json = |text: &str| Ok((text.to_owned(), media::JSON.to_owned()));
         let text = |text: &str| Ok((text.to_owned(), media::TEXT.to_owned()));
         for (body, expected) in [

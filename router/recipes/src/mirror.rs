@@ -1,4 +1,4 @@
-//! The keys below a prefix, as they are and as they change.
+//! Follows the keys under a prefix with a snapshot and a watch.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -13,18 +13,18 @@ use caucus_router::watch::{End, Event, WatchSpec, WatchUpdate};
 use caucus_router::{Error, Listing, Outcome, Reason};
 use tokio::time::Instant;
 
-/// The only watch.
+/// The ID of the only watch.
 const WATCH: u64 = 0;
 
-/// Changes of the keys of a range, in order and none missing; those of one revision together.
+/// The changes to a key range, in order, without gaps and grouped by revision.
 pub(crate) struct Changes {
     watches: Watches,
-    /// The events that were told, and aren't taken yet.
+    /// The events that were received but not yet returned.
     ahead: VecDeque<Arc<Event>>,
 }
 
 impl Changes {
-    /// From a revision on.
+    /// Starts watching at revision `from`.
     pub(crate) async fn open(
         router: &Frontend,
         (start, end): (Bytes, Bytes),
@@ -45,7 +45,7 @@ impl Changes {
         })
     }
 
-    /// The next events, and their revision. Can be cancelled without loss.
+    /// Returns the next revision and its events. Cancel safe.
     pub(crate) async fn next(&mut self) -> Result<(Revision, Vec<Arc<Event>>), Error> {
         while self.ahead.is_empty() {
             match self.watches.next().await.update {
@@ -63,18 +63,18 @@ impl Changes {
     }
 }
 
-/// A prefix in memory: first as it was at one revision, then change by change.
+/// An in-memory copy of a prefix, loaded at one revision and then updated by a watch.
 pub(crate) struct Mirror {
     changes: Changes,
     keys: BTreeMap<Bytes, Record>,
     revision: Revision,
 }
 
-/// A change of a key, with what that was before.
+/// An event and the key's previous record.
 type Changed = (Arc<Event>, Option<Record>);
 
 impl Mirror {
-    /// Reads all keys that begin with `prefix`, at the revision granted last.
+    /// Loads all keys under `prefix` at the latest granted revision.
     pub(crate) async fn open(
         router: &Frontend,
         prefix: &Bytes,
@@ -107,17 +107,17 @@ impl Mirror {
         })
     }
 
-    /// The keys as they are at [`revision`](Self::revision).
+    /// Returns the keys as of [`revision`](Self::revision).
     pub(crate) fn keys(&self) -> &BTreeMap<Bytes, Record> {
         &self.keys
     }
 
-    /// Up to where changes have been taken in.
+    /// Returns the revision up to which changes have been applied.
     pub(crate) fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// Takes in what happened next. Can be cancelled without loss.
+    /// Applies and returns the changes of the next revision. Cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Vec<Changed>, Error> {
         let (revision, events) = self.changes.next().await?;
         let events = events.into_iter().map(|event| {

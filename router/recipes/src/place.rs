@@ -1,10 +1,9 @@
-//! The place of a recipe's keys.
+//! The key layout of recipes.
 
 use bytes::Bytes;
 
-/// The directory of one `kind` of thing with a name: `/@kind/name/`. It has two segments, so by default all
-/// that is in it is in one group. What would end a segment, or stands for itself here, is percent-encoded
-/// in the name.
+/// Returns the directory of a recipe object: `/@kind/name/`. It has two segments, so by default all its keys are in one
+/// group. `/` and `%` in the name are percent-encoded.
 pub fn directory(kind: &str, name: &str) -> Bytes {
     let mut directory = String::with_capacity(kind.len() + name.len() + 4);
     directory.push_str("/@");

@@ -1,4 +1,4 @@
-//! A node's memory for recipes, which it may lose.
+//! The node's in-memory recipe state, which is safe to lose.
 
 use caucus_access::Frontend;
 
@@ -6,7 +6,7 @@ use super::config::Turns;
 use super::queue::Queues;
 use super::topics::LettingGo;
 
-/// Work that requests of one node share.
+/// State shared by the recipe requests of one node.
 #[derive(Default)]
 pub(crate) struct State {
     pub(super) queues: Queues,

@@ -1,23 +1,24 @@
-//! JSON that somebody gave for others to read.
+//! Client-supplied JSON that is stored verbatim.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-/// JSON as it was written: numbers with all their digits, names in their order. The same only as the very same text.
+/// JSON preserved exactly as written, including number precision and field order. Two values are equal only if their
+/// text is identical.
 #[derive(Clone, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(transparent)]
 #[schemars(inline)]
 pub struct Written(Box<RawValue>);
 
 impl Written {
-    /// The text.
+    /// Returns the JSON text.
     pub fn get(&self) -> &str {
         self.0.get()
     }
 
-    /// Whether it is `null`.
+    /// Whether the value is `null`.
     pub fn is_null(&self) -> bool {
         self.get() == "null"
     }

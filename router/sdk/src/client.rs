@@ -1,4 +1,4 @@
-//! The client: keys, and where all else begins.
+//! The client: key operations, and the entry point to leases, locks, elections and watches.
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::endpoints::{Ask, BadEndpoint, Endpoints, Error, Problem};
 use crate::{Campaign, Lease, LockRequest, Watch, encoded};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
-/// Before a lost place is asked for again.
+/// The delay before re-entering a queue after losing the position in it.
 const PLACE_PAUSE: Duration = Duration::from_millis(100);
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
@@ -27,29 +27,29 @@ pub struct Client {
     names: Arc<Names>,
 }
 
-/// Names for requests, so that each is executed once however often it is sent.
+/// Generates idempotency keys, so that a retried request is executed only once.
 #[derive(Debug)]
 struct Names {
-    /// Of this client, drawn by chance.
+    /// The random id of this client.
     client: u64,
     next: AtomicU64,
 }
 
 impl Client {
-    /// Of the nodes with these addresses, `http://HOST:PORT`; any of them does.
+    /// Creates a client for the given endpoints, `http://HOST:PORT`. Any node of the cluster can serve any request.
     pub fn new(endpoints: &[String]) -> Result<Client, BadEndpoint> {
         Ok(Client::of(Endpoints::new(endpoints, TIMEOUT_DEFAULT)?))
     }
 
-    /// The same with files for `https://`: whom to trust, and what to show.
+    /// Like `new`, with the CA and client certificate files for `https://` endpoints.
     pub fn with_tls(endpoints: &[String], files: &ClientFiles) -> Result<Client, BadEndpoint> {
         let endpoints = Endpoints::with_tls(endpoints, TIMEOUT_DEFAULT, files)?;
         Ok(Client::of(endpoints))
     }
 
-    /// Of endpoints with a timeout of their own.
+    /// Creates a client from preconfigured endpoints, for example with a custom timeout.
     pub fn of(endpoints: Endpoints) -> Client {
-        // The standard library draws the keys of its hashes by chance.
+        // The standard library seeds its hashers randomly.
         let client = RandomState::new().build_hasher().finish();
         Client {
             endpoints: Arc::new(endpoints),
@@ -60,12 +60,12 @@ impl Client {
         }
     }
 
-    /// The endpoints.
+    /// Returns the endpoints.
     pub fn endpoints(&self) -> &Arc<Endpoints> {
         &self.endpoints
     }
 
-    /// Reads a key: its record as the API shows it, `None` if there is none.
+    /// Returns a key's record in the API's JSON form, or `None` if the key does not exist.
     pub async fn get(&self, key: &str) -> Result<Option<Value>, Error> {
         let ask = Ask::new(Method::GET, path_of(key));
         match self.endpoints.send_for_json(&ask).await {
@@ -75,7 +75,7 @@ impl Client {
         }
     }
 
-    /// Reads the value of a key as the bytes that were written, `None` if there is none.
+    /// Returns a key's value as the exact bytes that were written, or `None` if the key does not exist.
     pub async fn get_bytes(&self, key: &str) -> Result<Option<Bytes>, Error> {
         let ask = Ask::new(Method::GET, format!("{}?raw=true", path_of(key)));
         match self.endpoints.send(&ask).await {
@@ -85,7 +85,7 @@ impl Client {
         }
     }
 
-    /// Writes a key as JSON; the revision at which that happened.
+    /// Writes a JSON value and returns the revision of the write.
     pub async fn put(&self, key: &str, value: &Value) -> Result<u64, Error> {
         let ask = Ask::new(Method::PUT, path_of(key)).body(value.to_string());
         let ask = ask.header(CONTENT_TYPE, "application/json");
@@ -93,8 +93,8 @@ impl Client {
             .await
     }
 
-    /// Writes a key as these bytes, which are of a media type; the revision at which that happened. JSON written so
-    /// keeps its digits and its order.
+    /// Writes raw bytes with a media type and returns the revision of the write. JSON written this way keeps its exact
+    /// numbers and key order.
     pub async fn put_bytes(
         &self,
         key: &str,
@@ -117,19 +117,19 @@ impl Client {
         Ok(done["revision"].as_u64().unwrap_or(0))
     }
 
-    /// Deletes a key; whether there was one.
+    /// Deletes a key and returns whether it existed.
     pub async fn delete(&self, key: &str) -> Result<bool, Error> {
         let done = self.once(Ask::new(Method::DELETE, path_of(key))).await?;
         Ok(done["deleted"].as_bool().unwrap_or(true))
     }
 
-    /// Executes a transaction as `/v1/txn` describes it.
+    /// Executes a transaction in the format of `/v1/txn`.
     pub async fn txn(&self, txn: &Value) -> Result<Value, Error> {
         self.once(Ask::new(Method::POST, "/v1/txn".to_owned()).body(txn.to_string()))
             .await
     }
 
-    /// Grants a lease and keeps it alive. `ttl`: whole seconds, at least one.
+    /// Grants a lease and keeps it alive. `ttl` is truncated to whole seconds, with a minimum of one.
     pub async fn lease(&self, ttl: Duration) -> Result<Lease, Error> {
         let sent = tokio::time::Instant::now();
         let body = json!({ "ttl": ttl.as_secs().max(1) });
@@ -138,27 +138,27 @@ impl Client {
         Lease::begin(self.clone(), &granted, sent).await
     }
 
-    /// A lock by its name, to be acquired.
+    /// Starts a request for the named lock.
     pub fn lock(&self, name: &str) -> LockRequest {
         LockRequest::new(self.clone(), name)
     }
 
-    /// An election by its name, to campaign in.
+    /// Starts a campaign in the named election.
     pub fn election(&self, name: &str) -> Campaign {
         Campaign::new(self.clone(), name)
     }
 
-    /// Changes of all keys that begin with `prefix`, from a revision on or, without one, from now on.
+    /// Watches all keys with `prefix`, starting at revision `from` or else at the present.
     pub fn watch(&self, prefix: &str, from: Option<u64>) -> Watch {
         Watch::new(self.clone(), prefix, from)
     }
 
-    /// Sends a request under a name of its own: it is executed once, so it may be sent again.
+    /// Sends a request with a new idempotency key, so that it is executed once even if it is retried.
     pub async fn once(&self, ask: Ask) -> Result<Value, Error> {
         self.endpoints.send_for_json(&self.named(ask)).await
     }
 
-    /// The same; the answer stays as it is written.
+    /// Like `once`, but returns the response as raw JSON text.
     pub async fn once_for_text(&self, ask: Ask) -> Result<Box<RawValue>, Error> {
         self.endpoints.send_for_text(&self.named(ask)).await
     }
@@ -172,8 +172,8 @@ impl Client {
 }
 
 impl Client {
-    /// Asks for a turn, for as long as that may take. Whose connection broke while it waited has lost its place; it
-    /// goes to the end and waits on.
+    /// Waits up to `wait` for a lock or a leadership. A client whose connection breaks loses its position, so it
+    /// re-enters at the end of the queue and keeps waiting.
     pub(crate) async fn turn(
         &self,
         wait: Duration,
@@ -196,9 +196,9 @@ impl Client {
     }
 }
 
-/// Digits, letters and a slash always make a header value.
+/// Digits, letters and a slash always form a valid header value.
 fn unreachable_header() -> Ask {
-    unreachable!("a header of letters and digits")
+    unreachable!("letters and digits form a valid header value")
 }
 
 fn path_of(key: &str) -> String {

@@ -1,4 +1,4 @@
-//! Leaderships as guards.
+//! Leader elections, with a guard for the leadership.
 
 use std::time::Duration;
 
@@ -12,12 +12,12 @@ use crate::endpoints::{Ask, Error};
 use crate::{Client, Lease, encoded};
 
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
-/// The longest wait of one call.
+/// The maximum wait of one call.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 
-/// A candidacy to be.
+/// A builder for a campaign in an election.
 #[derive(Debug, Clone)]
-#[must_use = "nothing is asked before `lead`"]
+#[must_use = "no request is sent until `lead` is called"]
 pub struct Campaign {
     client: Client,
     path: String,
@@ -33,7 +33,7 @@ struct CampaignBody<'a> {
     value: &'a RawValue,
 }
 
-/// The candidate, and its proclamation.
+/// The body of a proclaim request: the leader's identity and its new value.
 #[derive(Serialize)]
 struct Proclamation<'a> {
     key: &'a str,
@@ -52,30 +52,30 @@ impl Campaign {
         }
     }
 
-    /// Sets the time that it leads without a sign of life; whole seconds, at least one.
+    /// Sets the TTL of the leadership without keepalives, in whole seconds with a minimum of one.
     pub fn ttl(mut self, ttl: Duration) -> Campaign {
         self.ttl = ttl;
         self
     }
 
-    /// Sets the time to wait, an hour at most.
+    /// Sets the maximum time to wait for the leadership, up to one hour.
     pub fn wait(mut self, wait: Duration) -> Campaign {
         self.wait = wait.min(WAIT_MAX);
         self
     }
 
-    /// Sets the proclamation.
+    /// Sets the value that the leader proclaims.
     pub fn value(self, value: Value) -> Campaign {
         self.value_as_written(written(&value))
     }
 
-    /// Sets the proclamation, with all its digits and in its order.
+    /// Sets the proclaimed value as raw JSON, preserving its exact numbers and key order.
     pub fn value_as_written(mut self, value: Box<RawValue>) -> Campaign {
         self.value = value;
         self
     }
 
-    /// Waits until it leads.
+    /// Waits until this candidate is the leader.
     pub async fn lead(self) -> Result<Leadership, Error> {
         let ask = |left: Duration| {
             let body = CampaignBody {
@@ -95,7 +95,7 @@ impl Campaign {
                 path: self.path,
                 elected,
             }),
-            // Nobody would lead until its time is over.
+            // Resign, or the election would have no active leader until the lease expires.
             Err(error) => {
                 _ = resign(&self.client, &self.path, &elected).await;
                 Err(error)
@@ -103,7 +103,7 @@ impl Campaign {
         }
     }
 
-    /// The leader, as the API shows it; `None`: nobody.
+    /// Returns the current leader in the API's JSON form, or `None` if there is none.
     pub async fn leader(&self) -> Result<Option<Value>, Error> {
         let ask = Ask::new(Method::GET, format!("{}/leader", self.path));
         match self.client.endpoints().send_for_json(&ask).await {
@@ -114,7 +114,8 @@ impl Campaign {
     }
 }
 
-/// A leadership, as long as this lives and isn't [lost](Self::lost). Dropped, it is left to its time.
+/// A guard for a leadership, which lasts until the guard is dropped or the leadership is [lost](Self::lost). After a
+/// drop, the leadership ends when its lease expires.
 #[derive(Debug)]
 pub struct Leadership {
     client: Client,
@@ -124,32 +125,32 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    /// The fencing token: it rises with each leader, for ever.
+    /// Returns the fencing token, which increases with each new leader.
     pub fn token(&self) -> u64 {
         self.elected["token"].as_u64().unwrap_or(0)
     }
 
-    /// The candidate's key.
+    /// Returns the candidate's key.
     pub fn key(&self) -> &str {
         self.elected["key"].as_str().unwrap_or_default()
     }
 
-    /// The lease that keeps it.
+    /// Returns the lease that backs the leadership.
     pub fn lease(&self) -> &Lease {
         &self.lease
     }
 
-    /// Waits until somebody else may lead.
+    /// Completes when the leadership may have been lost, and another candidate may be the leader.
     pub async fn lost(&self) {
         self.lease.lost().await;
     }
 
-    /// Proclaims something else.
+    /// Updates the proclaimed value.
     pub async fn proclaim(&self, value: Value) -> Result<(), Error> {
         self.proclaim_as_written(&written(&value)).await
     }
 
-    /// The same, with all its digits and in its order.
+    /// Like `proclaim`, with raw JSON that keeps its exact numbers and key order.
     pub async fn proclaim_as_written(&self, value: &RawValue) -> Result<(), Error> {
         let body = Proclamation {
             key: self.key(),
@@ -162,7 +163,7 @@ impl Leadership {
         Ok(())
     }
 
-    /// Gives it back.
+    /// Gives up the leadership.
     pub async fn resign(self) -> Result<(), Error> {
         resign(&self.client, &self.path, &self.elected).await
     }
@@ -175,5 +176,5 @@ async fn resign(client: &Client, path: &str, elected: &Value) -> Result<(), Erro
 }
 
 fn written(value: &impl Serialize) -> Box<RawValue> {
-    to_raw_value(value).expect("names are strings, and memory takes all")
+    to_raw_value(value).expect("the value serializes to JSON")
 }

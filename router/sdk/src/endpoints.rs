@@ -1,4 +1,4 @@
-//! A cluster as its clients see it: a list of endpoints, any of which answers.
+//! The endpoints of a cluster, any of which can serve a request.
 
 mod failover;
 
@@ -27,16 +27,16 @@ use tokio::time::timeout;
 use crate::address::{Address, User};
 use crate::liveness::{HttpClient, Liveness};
 
-/// An answer larger than this isn't one of Caucus.
+/// The maximum response size. Caucus sends no larger response.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-/// A longer text isn't shown.
+/// The maximum length of a plain-text error body that is included in an error.
 const LINE_BYTES_MAX: usize = 200;
 
 /// The reason for leaving an endpoint that fails its probes.
 pub(crate) const UNRESPONSIVE: &str = "the node is not responding";
 
-/// An endpoint that can't be one.
+/// An invalid endpoint or TLS configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct BadEndpoint {
@@ -58,12 +58,12 @@ impl BadEndpoint {
     }
 }
 
-/// A header whose value can't be one.
+/// An invalid header value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}: not a header value")]
+#[error("{0}: invalid header value")]
 pub struct BadHeader(String);
 
-/// One request.
+/// An HTTP request to the cluster.
 #[derive(Debug, Clone)]
 pub struct Ask {
     method: Method,
@@ -75,7 +75,7 @@ pub struct Ask {
 }
 
 impl Ask {
-    /// Without body or headers.
+    /// Creates a request without a body or headers.
     pub fn new(method: Method, path: String) -> Ask {
         Ask {
             method,
@@ -87,14 +87,14 @@ impl Ask {
         }
     }
 
-    /// It does the same if it is done twice, so it may be sent again when no answer came.
+    /// Marks the request as idempotent, so that it is retried if no response arrives.
     #[must_use]
     pub fn repeatable(mut self) -> Ask {
         self.repeatable = true;
         self
     }
 
-    /// The answer may take so much longer: others are waited for.
+    /// Extends the timeout by `wait`, for a request that blocks on other clients.
     #[must_use]
     pub fn wait(mut self, wait: Duration) -> Ask {
         self.wait = wait;
@@ -105,7 +105,7 @@ impl Ask {
         self.repeatable || self.method == Method::GET
     }
 
-    /// With a header.
+    /// Sets a header.
     pub fn header(
         mut self,
         name: hyper::header::HeaderName,
@@ -116,7 +116,7 @@ impl Ask {
         Ok(self)
     }
 
-    /// With a body.
+    /// Sets the body.
     #[must_use]
     pub fn body(mut self, body: impl Into<Bytes>) -> Ask {
         self.body = body.into();
@@ -124,26 +124,26 @@ impl Ask {
     }
 }
 
-/// A reason for a request not to be done.
+/// The reason why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// No answer came.
+    /// No response was received.
     #[error("{endpoint}: {reason}")]
     NoAnswer {
-        /// The node that was asked.
+        /// The endpoint that the request was sent to.
         endpoint: String,
         /// The cause.
         reason: String,
-        /// The request never left.
+        /// Whether the request is known not to have been sent.
         unsent: bool,
     },
-    /// The answer was a refusal.
+    /// The server returned an error.
     #[error("{0}")]
     Refused(Problem),
 }
 
 impl Error {
-    /// The code of a refusal.
+    /// Returns the error code, if the server returned an error.
     pub fn code(&self) -> Option<&str> {
         match self {
             Error::Refused(problem) => Some(&problem.code),
@@ -151,7 +151,7 @@ impl Error {
         }
     }
 
-    /// Whether the same may go well later, or elsewhere.
+    /// Whether a retry may succeed, later or at another endpoint.
     pub fn is_retryable(&self) -> bool {
         match self {
             Error::Refused(problem) => problem.retryable,
@@ -164,9 +164,9 @@ impl Error {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct Problem {
-    /// The problem, for programs.
+    /// The machine-readable error code.
     pub code: String,
-    /// The problem, for people.
+    /// The human-readable description.
     pub detail: String,
     /// Whether the same request can succeed later.
     pub retryable: bool,
@@ -181,11 +181,11 @@ impl std::fmt::Display for Problem {
     }
 }
 
-/// The value of `Authorization` for a user with a password.
+/// Returns the `Authorization` header value for a user name and password.
 pub fn authorization(user: &str, password: &str) -> HeaderValue {
     let pair = BASE64_STANDARD.encode(format!("{user}:{password}"));
     let value = HeaderValue::from_str(&format!("Basic {pair}"));
-    let mut value = value.expect("base64 fits into a header");
+    let mut value = value.expect("base64 is a valid header value");
     value.set_sensitive(true);
     value
 }
@@ -200,19 +200,19 @@ pub struct Endpoints {
     url_user: Option<User>,
     current: AtomicUsize,
     timeout: Duration,
-    /// What shows who asks, if somebody has to.
+    /// The `Authorization` header, if credentials are configured.
     authorization: Option<HeaderValue>,
 }
 
 impl Endpoints {
-    /// Ready to send; nothing is connected yet. `timeout`: of one request. Spaces around an endpoint don't matter, and
-    /// empty ones are left out: a list from a configuration may end in a comma. Credentials in a URL
+    /// Creates the endpoints without connecting. `timeout` applies to each request. White space around an endpoint and
+    /// empty entries are ignored, so a configured list may end with a comma. Credentials in a URL
     /// (`http://USER:PASSWORD@HOST:PORT`) apply to all endpoints.
     pub fn new(bases: &[String], timeout: Duration) -> Result<Endpoints, BadEndpoint> {
         Endpoints::with_tls(bases, timeout, &ClientFiles::default())
     }
 
-    /// The same with files for `https://`: whom to trust, and what to show.
+    /// Like `new`, with the CA and client certificate files for `https://` endpoints.
     pub fn with_tls(
         bases: &[String],
         timeout: Duration,
@@ -223,7 +223,7 @@ impl Endpoints {
         let addresses = addresses.collect::<Result<Vec<_>, _>>();
         let addresses = addresses.map_err(BadEndpoint::address)?;
         if addresses.is_empty() {
-            let wanted = "no endpoint is given; one is http://HOST:PORT";
+            let wanted = "no endpoint given; expected http://HOST:PORT";
             return Err(BadEndpoint::address(wanted));
         }
         let mut users = addresses.iter().filter_map(|address| address.user.as_ref());
@@ -250,7 +250,7 @@ impl Endpoints {
         })
     }
 
-    /// The same for a user with a password: sent with each request, so that it counts on any node.
+    /// Sets a user name and password. They are sent with each request, so that they work on any node.
     #[must_use]
     pub fn signed_in(self, user: &str, password: &str) -> Endpoints {
         let authorization = Some(authorization(user, password));
@@ -260,30 +260,33 @@ impl Endpoints {
         }
     }
 
-    /// The user name and password in the URLs, if any.
+    /// Returns the user name and password in the URLs, if any.
     pub fn url_credentials(&self) -> Option<(&str, Option<&str>)> {
         let user = self.url_user.as_ref()?;
         Some((&user.name, user.password.as_deref()))
     }
 
-    /// Their number.
-    #[expect(clippy::len_without_is_empty, reason = "there is always one")]
+    /// Returns the number of endpoints.
+    #[expect(
+        clippy::len_without_is_empty,
+        reason = "there is always at least one endpoint"
+    )]
     pub fn len(&self) -> usize {
         self.bases.len()
     }
 
-    /// Whether one says that it serves.
+    /// Whether an endpoint reports that it is ready.
     pub async fn is_ready(&self, index: usize) -> bool {
         let ask = Ask::new(Method::GET, "/readyz".to_owned());
         self.attempt(index, &ask).await.is_ok()
     }
 
-    /// The endpoint in use.
+    /// Returns the index of the endpoint in use.
     pub fn in_use(&self) -> usize {
         self.current.load(Ordering::Relaxed)
     }
 
-    /// Goes on to the next endpoint, unless somebody else did so already.
+    /// Fails over from endpoint `index` to the next one, unless another request has already done so.
     pub fn leave(&self, index: usize) {
         self.switch(index, (index + 1) % self.bases.len());
     }
@@ -297,7 +300,7 @@ impl Endpoints {
         &self.liveness
     }
 
-    /// An endpoint as it is written.
+    /// Returns an endpoint's base URL.
     pub fn base(&self, index: usize) -> &str {
         &self.bases[index]
     }
@@ -310,7 +313,7 @@ impl Endpoints {
         }
     }
 
-    /// Asks one endpoint once.
+    /// Sends a request to one endpoint, without retries.
     pub async fn attempt(&self, index: usize, ask: &Ask) -> Result<Bytes, Error> {
         self.in_time(index, ask, self.exchange(index, ask)).await
     }
@@ -324,12 +327,12 @@ impl Endpoints {
         self.no_answer(index, UNRESPONSIVE.to_owned(), unsent)
     }
 
-    /// Asks the endpoint in use, once, for an answer that is read as it comes.
+    /// Sends a request to the endpoint in use, without retries, and returns the streaming response body.
     pub async fn stream(&self, ask: &Ask) -> Result<Incoming, Error> {
         Ok(self.open(ask).await?.into_body())
     }
 
-    /// The same with what stands before it.
+    /// Like `stream`, but also returns the status and headers.
     pub async fn open(&self, ask: &Ask) -> Result<Response<Incoming>, Error> {
         self.open_at(self.in_use(), ask).await
     }
@@ -356,13 +359,13 @@ impl Endpoints {
         match timeout(limit, exchange).await {
             Ok(outcome) => outcome,
             Err(_) => {
-                let reason = format!("no answer in {limit:?}");
+                let reason = format!("no response within {limit:?}");
                 Err(self.no_answer(index, reason, false))
             }
         }
     }
 
-    /// Sends a request; the answer's body is still to be read.
+    /// Sends a request and returns the response with its body unread.
     async fn begin(&self, index: usize, ask: &Ask) -> Result<Response<Incoming>, Error> {
         let mut request = Request::new(Full::new(ask.body.clone()));
         *request.method_mut() = ask.method.clone();
@@ -394,13 +397,13 @@ impl Endpoints {
         Ok(body.to_bytes())
     }
 
-    /// Asks for JSON; an answer without a body is null. Numbers go through a float, as [`Value`] has them;
-    /// [`send_for_text`](Self::send_for_text) keeps them.
+    /// Sends a request and parses the JSON response. An empty body is null. [`Value`] stores decimal numbers as floats;
+    /// [`send_for_text`](Self::send_for_text) preserves them.
     pub async fn send_for_json(&self, ask: &Ask) -> Result<Value, Error> {
         self.read(&self.send(ask).await?)
     }
 
-    /// Asks for JSON and keeps it as it is written; an answer without a body is null.
+    /// Sends a request and returns the response as raw JSON text. An empty body is null.
     pub async fn send_for_text(&self, ask: &Ask) -> Result<Box<RawValue>, Error> {
         self.read(&self.send(ask).await?)
     }
@@ -408,7 +411,7 @@ impl Endpoints {
     pub(crate) fn read<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, Error> {
         let body = if body.is_empty() { b"null" } else { body };
         serde_json::from_slice(body).map_err(|error| {
-            let reason = format!("the answer is no JSON: {error}");
+            let reason = format!("the response is not valid JSON: {error}");
             self.no_answer(self.in_use(), reason, false)
         })
     }
@@ -426,12 +429,12 @@ fn problem(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Problem {
         .is_some_and(|kind| kind.as_bytes().starts_with(b"text/plain"));
     parsed.unwrap_or_else(|| Problem {
         code: status.to_string(),
-        // A line that somebody on the way has written for people.
+        // A human-readable message from an intermediary.
         detail: match body.len() <= LINE_BYTES_MAX && is_text {
             true => String::from_utf8_lossy(body).trim().to_owned(),
             false => String::new(),
         },
-        // Not from Caucus itself: a proxy, perhaps, that has lost its node.
+        // The error is not from Caucus itself, but perhaps from a proxy that has lost its backend.
         retryable: status.is_server_error(),
     })
 }
@@ -440,7 +443,7 @@ fn connector(
     bases: &[String],
     files: &ClientFiles,
 ) -> Result<HttpsConnector<HttpConnector>, BadEndpoint> {
-    // To read all that a machine trusts takes a while.
+    // Loading the system's trusted CAs is slow, so skip it without `https:` endpoints.
     let config = match bases.iter().any(|base| base.starts_with("https:")) {
         true => files.config(),
         false => trusting_nobody(),
@@ -486,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_is_left_once() {
+    fn concurrent_failovers_advance_only_once() {
         let urls = ["http://a:1", "http://b:1", "http://c:1"];
         let urls: Vec<String> = urls.iter().map(|url| (*url).to_owned()).collect();
         let endpoints = Endpoints::new(&urls, Duration::from_secs(1)).unwrap();

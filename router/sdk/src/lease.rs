@@ -1,4 +1,4 @@
-//! Leases that are kept alive.
+//! Leases with automatic keepalives.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,22 +12,22 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use crate::Client;
 use crate::endpoints::{Ask, Error};
 
-/// Between two attempts to reach somebody.
+/// The delay between keepalive retries.
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
 
-/// A lease that is kept alive as long as this lives. Dropped, it is left to its time; [`revoke`](Self::revoke) ends it
-/// at once.
+/// A lease that is kept alive until this value is dropped. After a drop, the lease expires at the end of its TTL;
+/// [`revoke`](Self::revoke) ends it immediately.
 #[derive(Debug)]
 pub struct Lease {
     client: Client,
     id: Arc<str>,
-    /// Until when it lives as far as this process knows; in the past: it is lost.
+    /// The time until which the lease is known to be valid. Once that time has passed, the lease is lost.
     until: watch::Receiver<Instant>,
     keeper: AbortHandle,
 }
 
 impl Lease {
-    /// Keeps a granted lease alive. `sent`: when the request for it was sent.
+    /// Starts keeping a granted lease alive. `sent` is the time at which the grant request was sent.
     pub(crate) async fn begin(
         client: Client,
         granted: &Value,
@@ -50,25 +50,26 @@ impl Lease {
         })
     }
 
-    /// Its id, as the API writes it.
+    /// Returns the lease id, in the API's format.
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// Whether it lives, as far as this process knows.
+    /// Whether the lease is still valid, as far as this process knows.
     pub fn is_alive(&self) -> bool {
         *self.until.borrow() > Instant::now()
     }
 
-    /// Waits until it may be over: because its time has passed without a sign of life that was answered, or
-    /// because it was ended.
+    /// Completes when the lease may have ended, because its TTL passed without a successful keepalive or because it was
+    /// revoked.
     pub async fn lost(&self) {
         let mut until = self.until.clone();
         loop {
             let end = *until.borrow_and_update();
             tokio::select! {
                 () = sleep_until(end) => return,
-                // Prolonged, or over; without a keeper it ends when its time does.
+                // The lease was renewed or has ended. If the keepalive task has stopped, the lease ends at its
+                // deadline.
                 changed = until.changed() => if changed.is_err() {
                     sleep_until(end).await;
                     return;
@@ -77,7 +78,7 @@ impl Lease {
         }
     }
 
-    /// Ends it at once, with all keys that are attached to it.
+    /// Revokes the lease and deletes all keys attached to it.
     pub async fn revoke(self) -> Result<(), Error> {
         let ask = Ask::new(Method::DELETE, format!("/v1/leases/{}", self.id)).repeatable();
         match self.client.endpoints().send(&ask).await {
@@ -103,12 +104,12 @@ async fn keep_alive(client: Client, id: Arc<str>, ttl: Duration, told: watch::Se
             match timeout_at(until, client.endpoints().keep_alive(&id, ttl)).await {
                 Ok(Ok(_)) => break sent + ttl,
                 Ok(Err(error)) if error.is_retryable() => sleep(AGAIN_AFTER).await,
-                // It is over, here and there.
+                // The server rejected the keepalive, so the lease has ended.
                 Ok(Err(_)) => {
                     told.send_replace(Instant::now());
                     return;
                 }
-                // Its time has passed.
+                // The TTL has passed.
                 Err(_) => return,
             }
             if Instant::now() >= until {

@@ -1,15 +1,15 @@
-//! Caucus for programs in Rust: keys, leases that are kept alive, locks and leaderships as guards, watches that go on
-//! through nodes that go and come.
+//! The Rust client for Caucus: keys, leases with automatic keepalives, locks and leaderships as guards, and watches
+//! that resume across node failures.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), caucus_sdk::Error> {
 //! use std::time::Duration;
 //! let client = caucus_sdk::Client::new(&["http://127.0.0.1:7400".to_owned()])
-//!     .expect("an address");
+//!     .expect("the endpoint is valid");
 //! let lock = client.lock("jobs/daily").ttl(Duration::from_secs(10)).acquire().await?;
-//! // Give `lock.token()` to whatever does the work: it rises with each holder.
+//! // Pass the fencing token to the protected resource. It increases with each holder.
 //! tokio::select! {
-//!     () = lock.lost() => {} // stop: somebody else may hold it now
+//!     () = lock.lost() => {} // stop: another client may hold the lock now
 //!     () = work(lock.token()) => {}
 //! }
 //! lock.release().await?;
@@ -17,17 +17,18 @@
 //! # async fn work(_: u64) {}
 //! ```
 //!
-//! The client uses `/v1` over HTTP. It fails over from an endpoint that refuses connections, and within a few seconds from one
-//! that is frozen or unreachable. A request that was already sent is repeated only if that is safe: reads, and writes that
-//! carry an idempotency key. Time counts from when a keepalive was *sent*, so a guard says that
-//! it is lost before anybody else can hold it, as long as the clocks run alike.
+//! The client uses `/v1` over HTTP. It fails over from an endpoint that refuses connections, and within a few seconds
+//! from one that is frozen or unreachable. A request that was already sent is retried only if that is safe: reads, and
+//! writes that carry an idempotency key. A lease's TTL counts from when the keepalive was *sent*, so a guard reports
+//! its loss before another client can acquire the lock, provided that the clocks run at the same rate.
 //!
-//! Addresses that begin with `https://` are asked through TLS, and must show a certificate that this machine trusts;
-//! [`Client::with_tls`] names other authorities, and a certificate to show.
+//! Endpoints that begin with `https://` use TLS and must present a certificate that the system trusts.
+//! [`Client::with_tls`] sets other CAs and a client certificate.
 //!
-//! A [`serde_json::Value`] has its numbers as floats and its names in an order of its own: `1.10` becomes `1.1`. Where a
-//! value has to stay as it is written there is a second way: [`Client::put_bytes`] and [`Client::get_bytes`],
-//! [`Campaign::value_as_written`], [`Watch::next_line`], [`Client::once_for_text`].
+//! A [`serde_json::Value`] parses decimal numbers as floats and reorders object keys: `1.10` becomes `1.1`. To preserve
+//! a value exactly, use
+//! [`Client::put_bytes`] and [`Client::get_bytes`],
+//! [`Campaign::value_as_written`], [`Watch::next_line`] or [`Client::once_for_text`].
 
 mod address;
 mod client;
@@ -56,7 +57,7 @@ const UNRESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'_')
     .remove(b'~');
 
-/// A key or a name as it stands in a path or a query.
+/// Percent-encodes a key or name for a URL path or query.
 pub fn encoded(text: &str) -> String {
     utf8_percent_encode(text, UNRESERVED).to_string()
 }

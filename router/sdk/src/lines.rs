@@ -1,4 +1,4 @@
-//! Streams of messages, a line of JSON each.
+//! Streams of newline-delimited JSON messages.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use crate::liveness::Liveness;
 /// A node sends a heartbeat every 15 s on a quiet stream. A stream that misses three has lost its connection.
 const SILENCE_MAX: Duration = Duration::from_secs(45);
 
-/// A message larger than this isn't one of Caucus.
+/// The maximum message size. Caucus sends no larger message.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
-/// A stream of lines of JSON, as they come. The stream fails if its node stops responding.
+/// A stream of JSON lines. The stream fails if its node stops responding.
 #[derive(Debug)]
 pub struct Lines {
     body: Incoming,
@@ -33,12 +33,12 @@ pub struct Lines {
     liveness: Arc<Liveness>,
     /// One task, which ends when the endpoint is unresponsive. It keeps probing while the reader is busy elsewhere.
     monitor: JoinSet<()>,
-    /// When data last arrived.
+    /// The time at which data last arrived.
     received: Instant,
 }
 
 impl Lines {
-    /// Opens a stream at the endpoint in use. `last`: the id of the last message that was seen.
+    /// Opens a stream at the endpoint in use. `last` is the id of the last message received.
     pub async fn open(
         endpoints: &Endpoints,
         path: &str,
@@ -88,24 +88,24 @@ impl Lines {
         })
     }
 
-    /// The revision after which a watch tells changes, if the stream is one.
+    /// For a watch stream, returns the revision after which changes are reported.
     pub fn revision(&self) -> Option<u64> {
         self.revision
     }
 
-    /// The next line, without its end, and what it says; `None`: the stream has ended. A line that can't be read is an
-    /// error, and the next call goes on behind it.
+    /// Returns the next message, both parsed and as a raw line without its newline, or `None` at the end of the stream.
+    /// A malformed line returns an error, and the next call continues after it.
     pub async fn next(&mut self) -> Result<Option<(Value, Vec<u8>)>, Error> {
         let Some(line) = self.next_line().await? else {
             return Ok(None);
         };
         match serde_json::from_slice(&line) {
             Ok(message) => Ok(Some((message, line))),
-            Err(error) => Err(self.cut(format!("a message is no JSON: {error}"))),
+            Err(error) => Err(self.cut(format!("a message is not valid JSON: {error}"))),
         }
     }
 
-    /// The next line as it came, without its end; `None`: the stream has ended.
+    /// Returns the next raw line without its newline, or `None` at the end of the stream.
     pub async fn next_line(&mut self) -> Result<Option<Vec<u8>>, Error> {
         loop {
             if let Some(line) = self.messages.whole.pop_front() {
@@ -130,7 +130,7 @@ impl Lines {
             };
             self.messages.add(&data);
             if self.messages.partial.len() > MESSAGE_BYTES_MAX {
-                return Err(self.cut("a message has no end".to_owned()));
+                return Err(self.cut("a message exceeds the size limit".to_owned()));
             }
         }
     }
@@ -144,13 +144,13 @@ impl Lines {
     }
 }
 
-/// Cuts what comes into messages. One ends with its line, unless a value in it has line breaks of its own: then it goes
-/// on until its brackets are closed.
+/// Splits a byte stream into messages. A message ends at a newline, unless a value contains line breaks; it then
+/// continues until its brackets are closed.
 #[derive(Debug, Default)]
 struct Messages {
     whole: VecDeque<Vec<u8>>,
     partial: Vec<u8>,
-    /// Brackets that are open.
+    /// The number of open brackets.
     depth: usize,
     in_string: bool,
     escaped: bool,
@@ -159,7 +159,7 @@ struct Messages {
 impl Messages {
     fn add(&mut self, data: &[u8]) {
         for byte in data {
-            // No string goes on behind a line break, so a broken message ends there.
+            // A JSON string cannot contain a raw newline, so a malformed message ends there.
             if *byte == b'\n' && (self.depth == 0 || self.in_string) {
                 (self.depth, self.in_string) = (0, false);
                 self.whole.push_back(std::mem::take(&mut self.partial));
@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_end_where_they_end() {
+    fn messages_are_split_at_their_boundaries() {
         let sent = "{\"a\":\"}\\\"{\"}\n{\"value\":{\n \"b\": [\r\n1]\n}}\nno JSON\n{\"cut\": \"here\n{\"c\":1}\n{\"rest";
         let expected = [
             "{\"a\":\"}\\\"{\"}",

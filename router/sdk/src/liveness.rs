@@ -16,9 +16,9 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use tokio::time::{Instant, sleep, timeout};
 
-/// A response shows for this long that its endpoint is alive.
+/// The time for which a response proves that its endpoint is alive.
 const FRESH: Duration = Duration::from_secs(1);
-/// Between two probes during a long wait.
+/// The interval between probes during a long wait.
 const INTERVAL: Duration = Duration::from_secs(3);
 /// The time that an endpoint has to respond before the others are probed.
 const GRACE: Duration = Duration::from_secs(1);
@@ -58,7 +58,7 @@ impl Liveness {
         }
     }
 
-    /// Records that an endpoint has sent something.
+    /// Records that data has arrived from an endpoint.
     pub(crate) fn record(&self, index: usize) {
         *self.responded(index) = Some(Instant::now());
     }
@@ -131,6 +131,6 @@ impl Liveness {
 
     fn responded(&self, index: usize) -> MutexGuard<'_, Option<Instant>> {
         let responded = self.endpoints[index].responded.lock();
-        responded.expect("no panic under this lock")
+        responded.expect("the mutex is not poisoned")
     }
 }

@@ -1,4 +1,4 @@
-//! Locks as guards.
+//! Distributed locks, with a guard for the held lock.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use tokio::time::Instant;
 use crate::endpoints::{Ask, Error};
 use crate::{Client, Lease, encoded};
 
-/// Half a minute.
+/// The default TTL of a lock.
 const TTL_DEFAULT: Duration = Duration::from_secs(30);
 
-/// A request for a lock.
+/// A builder for a lock request.
 #[derive(Debug, Clone)]
-#[must_use = "nothing is asked before `acquire`"]
+#[must_use = "no request is sent until `acquire` is called"]
 pub struct LockRequest {
     client: Client,
     name: String,
@@ -34,44 +34,44 @@ impl LockRequest {
         }
     }
 
-    /// Sets the time that it is held without a sign of life; whole seconds, at least one.
+    /// Sets the TTL of the lock without keepalives, in whole seconds with a minimum of one.
     pub fn ttl(mut self, ttl: Duration) -> LockRequest {
         self.ttl = ttl;
         self
     }
 
-    /// Sets the time to wait for it; without this it is only tried.
+    /// Sets the maximum time to wait for the lock. By default, `acquire` does not wait.
     pub fn wait(mut self, wait: Duration) -> LockRequest {
         self.wait = wait;
         self
     }
 
-    /// A note about who holds it.
+    /// Sets a description of the holder.
     pub fn owner(mut self, owner: &str) -> LockRequest {
         self.body["owner"] = owner.into();
         self
     }
 
-    /// Together with other readers.
+    /// Requests a read lock, which is shared with other readers.
     pub fn read(mut self) -> LockRequest {
         self.body["kind"] = "read".into();
         self
     }
 
-    /// Without readers and other writers.
+    /// Requests a write lock, which excludes readers and other writers.
     pub fn write(mut self) -> LockRequest {
         self.body["kind"] = "write".into();
         self
     }
 
-    /// As one of so many.
+    /// Requests one permit of a semaphore with `permits` permits.
     pub fn semaphore(mut self, permits: u32) -> LockRequest {
         self.body["kind"] = "semaphore".into();
         self.body["permits"] = permits.into();
         self
     }
 
-    /// Takes it. Refused with `not_acquired` if others held it for as long as was to be waited.
+    /// Acquires the lock. Fails with `not_acquired` if other clients hold it for the whole wait.
     pub async fn acquire(self) -> Result<Lock, Error> {
         let mut body = self.body;
         body["ttl"] = self.ttl.as_secs().max(1).into();
@@ -90,7 +90,7 @@ impl LockRequest {
                 path,
                 held,
             }),
-            // Nobody would hold it until its time is over.
+            // Release the lock, or it would stay blocked until the lease expires.
             Err(error) => {
                 _ = release(&self.client, &path, &held).await;
                 Err(error)
@@ -99,7 +99,8 @@ impl LockRequest {
     }
 }
 
-/// A lock that is held, as long as this lives and isn't [lost](Self::lost). Dropped, it is left to its time.
+/// A guard for a lock, which is held until the guard is dropped or the lock is [lost](Self::lost). After a drop, the
+/// lock is released when its lease expires.
 #[derive(Debug)]
 pub struct Lock {
     client: Client,
@@ -109,28 +110,28 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// The fencing token: it rises with each holder of the name, for ever. Whatever does the work shall refuse one
-    /// that is lower than one it has seen.
+    /// Returns the fencing token, which increases with each holder of the lock. The protected resource should reject a
+    /// token lower than one that it has already seen.
     pub fn token(&self) -> u64 {
         self.held["token"].as_u64().unwrap_or(0)
     }
 
-    /// The key of the attempt: while it is there, and was created at the token, the lock is held.
+    /// Returns the holder's key. The lock is held while this key exists with the token as its creation revision.
     pub fn key(&self) -> &str {
         self.held["key"].as_str().unwrap_or_default()
     }
 
-    /// The lease that keeps it.
+    /// Returns the lease that backs the lock.
     pub fn lease(&self) -> &Lease {
         &self.lease
     }
 
-    /// Waits until it may not be held any more.
+    /// Completes when the lock may have been lost.
     pub async fn lost(&self) {
         self.lease.lost().await;
     }
 
-    /// Gives it back; refused with `not_held` if it was lost.
+    /// Releases the lock. Fails with `not_held` if the lock was lost.
     pub async fn release(self) -> Result<(), Error> {
         release(&self.client, &self.path, &self.held).await
     }

@@ -1,4 +1,4 @@
-//! Watches that go on through nodes that go and come.
+//! Watches that resume across node failures.
 
 use std::time::Duration;
 
@@ -9,17 +9,17 @@ use tokio::time::sleep;
 use crate::endpoints::{Ask, Error, Problem};
 use crate::{Client, Lines, encoded};
 
-/// Before a stream that ended is asked for again.
+/// The delay before reopening a stream that has ended.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Between marks of progress, in seconds.
+/// The interval between progress notifications, in seconds.
 const PROGRESS_S: u64 = 60;
 
-/// Changes of keys: each revision once, in order, none missing.
+/// A stream of key changes that delivers each revision once, in order and without gaps.
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
     path: String,
-    /// The revision up to which all was told.
+    /// The revision up to which all changes have been delivered.
     last: Option<u64>,
     lines: Option<Lines>,
     /// The endpoint of the last attempt.
@@ -30,7 +30,7 @@ impl Watch {
     pub(crate) fn new(client: Client, prefix: &str, from: Option<u64>) -> Watch {
         Watch {
             client,
-            // With marks of progress: what nothing happens to for long would else be asked for from a past that is gone.
+            // Without progress notifications, a long-idle watch would resume from a revision that has been compacted.
             path: format!("/v1/watch?prefix={}&progress={PROGRESS_S}", encoded(prefix)),
             last: from.map(|from| from.saturating_sub(1)),
             lines: None,
@@ -38,14 +38,14 @@ impl Watch {
         }
     }
 
-    /// The changes of the next revision: a message as `/v1/watch` sends it, with `revision` and `changes`. Errors for
-    /// good if what comes next is compacted; all else it waits out, at other nodes. A message that can't be read is an
-    /// error with the code `unreadable`, and the next call goes on behind it.
+    /// Returns the changes of the next revision, as a `/v1/watch` message with `revision` and `changes`. Fails
+    /// permanently if the next revision has been compacted, and retries transient errors at other nodes. A malformed
+    /// message returns an error with the code `unreadable`, and the next call continues after it.
     pub async fn next(&mut self) -> Result<Value, Error> {
         Ok(self.advance().await?.0)
     }
 
-    /// The same as it is written: numbers have all their digits, and names their order.
+    /// Like `next`, but returns the raw line, which keeps its exact numbers and key order.
     pub async fn next_line(&mut self) -> Result<Vec<u8>, Error> {
         Ok(self.advance().await?.1)
     }
@@ -64,12 +64,13 @@ impl Watch {
         }
     }
 
-    /// `None`: the stream has ended and is to be asked for again.
+    /// Returns the next message, or `None` if the stream has ended and must be reopened.
     async fn attempt(&mut self) -> Result<Option<(Value, Vec<u8>)>, Error> {
         let lines = match &mut self.lines {
             Some(lines) => lines,
             None => {
-                // So that it is known where to go on, also if nothing happens before it is cut.
+                // Fix the start revision first, so that the watch can resume even if it is disconnected before any
+                // event.
                 if self.last.is_none() {
                     self.endpoint = self.client.endpoints().in_use();
                     self.last = Some(self.now().await?);
@@ -98,14 +99,16 @@ impl Watch {
                     return Err(Error::Refused(problem));
                 }
                 (Some(_), _) | (None, None) => {}
-                // Not from Caucus, or cut: it is asked for again.
-                (None, Some(why)) => return Err(lines.cut(format!("a message is no JSON: {why}"))),
+                // The line is truncated or not from Caucus, so reopen the stream.
+                (None, Some(why)) => {
+                    return Err(lines.cut(format!("a message is not valid JSON: {why}")));
+                }
             }
         }
         Ok(None)
     }
 
-    /// A revision at or above all that was granted before this was asked.
+    /// Returns a revision at or above every revision granted before this call.
     async fn now(&self) -> Result<u64, Error> {
         let path = "/v1/kv?limit=1&keys_only=true&consistency=global".to_owned();
         let ask = Ask::new(Method::GET, path);
@@ -114,7 +117,7 @@ impl Watch {
     }
 }
 
-/// The message in a line, or what shows of it, and the reason that it can't be read.
+/// Parses a line. For a malformed line, returns the part that can be recovered and the parse error.
 fn read(line: &[u8]) -> (Value, Option<String>) {
     match serde_json::from_slice(line) {
         Ok(message) => (message, None),

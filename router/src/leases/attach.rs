@@ -1,11 +1,11 @@
-//! The ids that a write needs to attach a key to a lease that is at home in another group.
+//! The setup for attaching a key to a lease whose home is another group.
 //!
 //! ```text
-//!  OPEN in the key's group ─▶ its record ─▶ REGISTER at home ─▶ when it was granted ─▶ the write names both
+//!  OPEN in the key's group ─▶ open revision ─▶ REGISTER at home ─▶ grant revision ─▶ the write carries both
 //! ```
 //!
-//! The two are remembered: they hold until the lease ends, and an id that is granted again finds out, for the
-//! group refuses a record that doesn't stand any more. Nothing breaks if this is interrupted or done twice.
+//! Both revisions are cached and stay valid until the lease ends. Reuse of a lease id is detected, because the group
+//! rejects an open record that no longer exists. The steps are safe to interrupt or repeat.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Mutex, MutexGuard};
@@ -27,36 +27,36 @@ use crate::route::Table;
 use crate::router::nonsense;
 use crate::{Error, Outcome, Reason, Router};
 
-/// Leases and groups that are remembered.
+/// The maximum number of cached (lease, group) pairs.
 const REMEMBERED_MAX: usize = 100_000;
-/// A write is tried so often with what was found anew.
+/// The maximum number of times that a write is retried after reopening its leases.
 pub(crate) const OPENINGS_MAX: usize = 4;
 
-/// The groups where leases are open, as far as this router has opened them.
+/// A cache of the groups in which this router has opened each lease.
 #[derive(Debug, Default)]
 pub(crate) struct Opened {
     known: Mutex<HashMap<(u64, GroupId), Names>>,
 }
 
-/// The ids that an attach names.
+/// The grant and open revisions that an attach carries.
 #[derive(Debug, Clone, Copy)]
 struct Names {
     grant: u64,
     open: u64,
 }
 
-/// The findings about the leases that a transaction's puts name.
+/// The result of opening the leases that a transaction's puts refer to.
 #[derive(Debug, Default)]
 pub(crate) struct Openings {
-    /// All of them.
+    /// All referenced leases.
     pub(crate) leases: BTreeSet<u64>,
-    /// Those that don't live.
+    /// The leases that do not exist.
     pub(crate) missing: BTreeSet<u64>,
 }
 
 impl Opened {
     fn lock(&self) -> MutexGuard<'_, HashMap<(u64, GroupId), Names>> {
-        self.known.lock().expect("no panic under this lock")
+        self.known.lock().expect("the mutex is not poisoned")
     }
 
     fn get(&self, lease: u64, group: GroupId) -> Option<Names> {
@@ -77,7 +77,7 @@ impl Opened {
 }
 
 impl Router {
-    /// Lets a put name what it needs to.
+    /// Opens the put's lease in the key's group if necessary, and sets the grant and open revisions in the put.
     pub(crate) async fn open_for_put(
         &self,
         key: &Bytes,
@@ -103,7 +103,7 @@ impl Router {
                     (put.lease_grant, put.lease_open) = (names.grant, names.open);
                     return Ok(());
                 }
-                // One of the two groups has given the key or the lease away.
+                // The key or the lease has moved to another group.
                 Err(failed) => {
                     let paused = self.pause_for_map(failed, &mut retry, deadline).await;
                     paused.map_err(not_applied)?;
@@ -112,8 +112,8 @@ impl Router {
         }
     }
 
-    /// The same for all puts of a transaction. A lease that isn't there is no error yet: its put may stand in
-    /// the branch that isn't taken. Where it is executed, its group refuses a put that names no opening.
+    /// Opens the leases of all puts in a transaction. A missing lease is not yet an error, because its put may be in
+    /// the branch that is not taken. If the put is executed, its group rejects it for having no open revision.
     pub(crate) async fn open_for_txn(
         &self,
         txn: &mut Txn,
@@ -125,7 +125,8 @@ impl Router {
         for place in places {
             let Some(put) = &mut place.put else { continue };
             found.leases.insert(put.lease);
-            // Not as one whose home is where the put goes: whoever gets that would look for it elsewhere.
+            // A nonzero grant distinguishes this from a lease whose home is the put's group, for which the receiver
+            // would look up the lease elsewhere.
             let missing = (1, 0);
             if found.missing.contains(&put.lease) {
                 (put.lease_grant, put.lease_open) = missing;
@@ -142,7 +143,7 @@ impl Router {
         Ok(found)
     }
 
-    /// Forgets the openings of leases that have turned out wrong.
+    /// Evicts cached openings that turned out to be stale.
     pub(crate) fn forget_opened(&self, leases: &BTreeSet<u64>) {
         self.shared.opened.forget(leases);
     }
@@ -175,8 +176,8 @@ impl Router {
             Err(error) => {
                 let is_missing = |error: &Error| error.reason == Reason::LeaseNotFound;
                 if is_new || matches!(&error, RequestError::Failed(error) if is_missing(error)) {
-                    // Nothing was attached under it by this one; who has just found it open finds it closed, and opens
-                    // it again. Else the group would keep it for ever.
+                    // Close the record, or the group would keep it forever. This router attached nothing under it, and
+                    // a concurrent writer that just saw it open will find it closed and reopen it.
                     let close = lease_step(LeaseStepKind::Close, lease);
                     let (this, table, key) = (self.clone(), table.clone(), key.clone());
                     tokio::spawn(async move {
@@ -198,7 +199,7 @@ impl Router {
         deadline: Instant,
     ) -> Result<(LeaseStepped, u64), RequestError> {
         let write = Write {
-            // It isn't remembered: it may be executed twice.
+            // The step is not deduplicated, because it is safe to execute twice.
             id: Some(RequestId::default()),
             key: key.clone(),
             rules_version: table.map().rules().version(),
@@ -216,7 +217,7 @@ impl Router {
     }
 }
 
-/// The result of a step, and its revision.
+/// Returns the result of a lease step and its revision.
 fn stepped(done: TxnDone) -> Result<(LeaseStepped, u64), Error> {
     if done.problem.is_some() {
         return Err(Error::lease_not_found());
@@ -227,7 +228,7 @@ fn stepped(done: TxnDone) -> Result<(LeaseStepped, u64), Error> {
     }
 }
 
-/// The write that needs the step wasn't sent, whatever became of that.
+/// Marks an error as not applied: the dependent write was never sent, whatever the outcome of the lease step.
 fn not_applied(error: Error) -> Error {
     Error {
         outcome: Outcome::NotApplied,
@@ -235,12 +236,12 @@ fn not_applied(error: Error) -> Error {
     }
 }
 
-/// Whether a problem says that what was remembered of a lease is wrong.
+/// Returns whether the transaction failed because a cached lease opening is stale.
 pub(crate) fn is_not_open(done: &TxnDone) -> bool {
     is_problem(done, ProblemKind::LeaseNotOpen)
 }
 
-/// Whether a lease that a put names doesn't live.
+/// Returns whether the transaction failed because a put's lease does not exist.
 pub(crate) fn is_lease_missing(done: &TxnDone) -> bool {
     is_problem(done, ProblemKind::LeaseNotFound)
 }
@@ -249,7 +250,7 @@ fn is_problem(done: &TxnDone, kind: ProblemKind) -> bool {
     done.problem.as_ref().map(|problem| problem.kind()) == Some(kind)
 }
 
-/// All puts of a tree that attach a key to a lease.
+/// Collects all puts in a transaction tree that attach a key to a lease.
 fn attaches<'t>(txn: &'t mut Txn, found: &mut Vec<&'t mut Place>) {
     for operation in txn.then.iter_mut().chain(&mut txn.otherwise) {
         match &mut operation.operation {

@@ -1,7 +1,7 @@
-//! Leases: granted, kept alive, looked at and ended at the group that is their home; and what a write needs
-//! that attaches a key to one.
+//! Lease operations: grant, keepalive, lookup and revocation in the lease's home group, and the setup for attaching a
+//! key to a lease.
 //!
-//! The id says where its home is (`Ring::lease_vnode`); who may choose the id chooses the home.
+//! The id determines the home (`Ring::lease_vnode`), so a caller that chooses the id also chooses the home.
 
 mod attach;
 
@@ -26,56 +26,56 @@ use crate::route::Table;
 use crate::router::nonsense;
 use crate::{IdempotencyKey, Outcome, Router};
 
-/// Keys of a lease that are asked for at a time.
+/// The page size for listing the keys of a lease.
 const KEYS_PAGE: u32 = 1000;
 
-/// A lease that was granted.
+/// A newly granted lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Granted {
-    /// Its id.
+    /// The lease id.
     pub id: u64,
-    /// Its life without a sign of life.
+    /// The lease's TTL.
     pub ttl: Duration,
     /// The revision at which it was granted.
     pub revision: Revision,
 }
 
-/// A lease as its home knows it.
+/// The state of a lease in its home group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseStatus {
-    /// Its id.
+    /// The lease id.
     pub id: u64,
-    /// Its life without a sign of life.
+    /// The granted TTL.
     pub ttl: Duration,
-    /// The rest of that.
+    /// The remaining TTL.
     pub rest: Duration,
-    /// The revision of its grant; 0 where that wasn't asked.
+    /// The revision of the grant, or 0 if it was not requested.
     pub grant: Revision,
     /// The user who was granted the lease, if one is recorded.
     pub owner: Option<String>,
     /// Whether the lease is a ZooKeeper session.
     pub is_session: bool,
-    /// The groups where keys may be attached to it.
+    /// The groups in which keys may be attached to the lease.
     groups: Vec<u32>,
 }
 
-/// A reason to do nothing to a lease.
+/// The failure of a lease operation.
 #[derive(Debug, thiserror::Error)]
 pub enum LeaseError {
-    /// The store gave up.
+    /// The request to the store failed.
     #[error(transparent)]
     Store(#[from] crate::Error),
-    /// There is no such lease, or it is over.
-    #[error("there is no such lease")]
+    /// The lease does not exist or has expired.
+    #[error("lease not found")]
     NotFound,
     /// The id is in use.
-    #[error("a lease with this id lives already")]
+    #[error("a lease with this id already exists")]
     Exists,
 }
 
 impl Router {
-    /// Grants a lease with an id that the caller or, if it is `None`, the router has chosen; one lease for all grants that
-    /// have the same name. `ttl_s`: from 1 to [`LEASE_TTL_S_MAX`] seconds.
+    /// Grants a lease with the given id, or with a generated one if `id` is `None`. Grants with the same idempotency
+    /// key create one lease. `ttl_s` ranges from 1 to [`LEASE_TTL_S_MAX`] seconds.
     pub async fn grant(
         &self,
         id: Option<u64>,
@@ -113,14 +113,14 @@ impl Router {
                         revision: Revision(done.revision),
                     });
                 }
-                // Drawn by chance; once more.
+                // The generated id collided; retry with another.
                 Some(_) if chosen.is_none() => {}
                 Some(_) => return Err(LeaseError::Exists),
             }
         }
     }
 
-    /// An id that nobody has, as far as chance goes: positive also where it is taken as a signed number.
+    /// Generates a lease id that is unique with high probability and positive as a signed integer.
     fn draw(&self) -> u64 {
         let mut seed = [0; 16];
         let ticket = self.begin(1);
@@ -129,7 +129,7 @@ impl Router {
         (xxh3_64(&seed) >> 1).max(1)
     }
 
-    /// As `draw`, of a lease that is at home where a key is. The same for the same name.
+    /// Like `draw`, for a lease whose home is the vnode of `key`. The same idempotency key yields the same id.
     pub async fn draw_beside(
         &self,
         key: &[u8],
@@ -150,7 +150,7 @@ impl Router {
         })
     }
 
-    /// Gives a lease all of its time again, from when this arrives; how long that is.
+    /// Renews a lease for its full TTL, counted from the arrival of the request, and returns the TTL.
     pub async fn keep_alive(&self, id: u64, deadline: Instant) -> Result<Duration, LeaseError> {
         let call = Call::KeepAlive(LeaseIds { ids: vec![id] });
         match self.call_home(id, call, deadline).await? {
@@ -162,8 +162,8 @@ impl Router {
         }
     }
 
-    /// The same for many at once; those that have gone have no time. If a group doesn't answer, those of others have been
-    /// kept alive all the same.
+    /// Renews several leases and returns their TTLs, with `None` for a lease that does not exist. If one group fails,
+    /// the leases in the other groups are still renewed.
     pub async fn keep_all_alive(
         &self,
         ids: Vec<u64>,
@@ -185,7 +185,7 @@ impl Router {
         Ok(found.into_iter().map(status).collect())
     }
 
-    /// Sends one call to each home group of `ids`. All calls run to their end, even if one fails.
+    /// Sends one call to each home group of `ids`. All calls run to completion, even if one fails.
     async fn call_homes(
         &self,
         ids: &[u64],
@@ -232,12 +232,12 @@ impl Router {
             let call = call_of(LeaseIds { ids });
             kept(Some(self.call_home(first, call, deadline).await?))
         });
-        // All of them, also after one has failed.
+        // All calls run to completion, even if one fails.
         let told: Result<Vec<_>, _> = join_all(calls).await.into_iter().collect();
         told.map(|found| found.concat())
     }
 
-    /// The state of a lease.
+    /// Returns the state of a lease.
     pub async fn lease(&self, id: u64, deadline: Instant) -> Result<LeaseStatus, LeaseError> {
         let call = Call::Show(LeaseIds { ids: vec![id] });
         match self.call_home(id, call, deadline).await? {
@@ -249,7 +249,7 @@ impl Router {
         }
     }
 
-    /// The keys that are attached to a lease, in ascending order.
+    /// Returns the keys attached to a lease, in ascending order.
     pub async fn lease_keys(
         &self,
         lease: &LeaseStatus,
@@ -262,7 +262,7 @@ impl Router {
         let asked = groups.map(|group| self.keys_in(group, lease.id, deadline));
         let mut keys = try_join_all(asked).await?.concat();
         keys.sort_unstable();
-        // One that is just moving may have been in two groups.
+        // A key that is being moved may be listed by two groups.
         keys.dedup();
         Ok(keys)
     }
@@ -292,7 +292,7 @@ impl Router {
         }
     }
 
-    /// All leases, by id.
+    /// Returns all leases, sorted by id.
     pub async fn leases(&self, deadline: Instant) -> Result<Vec<LeaseStatus>, LeaseError> {
         let table = self.serving_table(deadline).await?;
         let groups = table.groups().iter().map(|group| group.id());
@@ -306,12 +306,12 @@ impl Router {
         let all = try_join_all(asked).await?;
         let mut all: Vec<LeaseStatus> = all.into_iter().flatten().map(status).collect();
         all.sort_unstable_by_key(|lease| lease.id);
-        // One whose home is just moving may have been in two groups.
+        // A lease whose home is being moved may be listed by two groups.
         all.dedup_by_key(|lease| lease.id);
         Ok(all)
     }
 
-    /// Ends a lease: when this is answered none of its keys is to be seen any more.
+    /// Revokes a lease. When this returns, none of its keys is visible.
     pub async fn revoke(&self, id: u64, deadline: Instant) -> Result<(), LeaseError> {
         match self.call_home(id, Call::Revoke(id), deadline).await? {
             ReplyBody::Outcome(_) => Ok(()),
@@ -330,7 +330,7 @@ impl Router {
             .await
     }
 
-    /// Asks a group, by the newest map at each attempt. Each call may be asked twice.
+    /// Sends a call to a group, resolved with the latest map on each attempt. Every call must be safe to repeat.
     async fn call_group(
         &self,
         group: impl Fn(&Table) -> GroupId,
@@ -352,7 +352,7 @@ impl Router {
     }
 }
 
-/// The id of a lease whose grant has a name; positive as a signed number, too.
+/// Derives a lease id from an idempotency key. The id is positive as a signed integer.
 fn id_of(name: IdempotencyKey) -> u64 {
     name.id(Revision(0)).sequence >> 1
 }

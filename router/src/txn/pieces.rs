@@ -1,8 +1,8 @@
-//! Deletions of ranges that are too large for one transaction.
+//! Chunked deletion of ranges that are too large for one transaction.
 //!
-//! A transaction touches a bounded number of keys and bytes, as all replicas hold it in memory at once. A larger range is
-//! deleted piece by piece, in the order of keys: each piece at one revision, and all that was in the range at the
-//! beginning is gone at the end. What others put meanwhile behind the pieces that are done stays.
+//! A transaction may touch only a bounded number of keys and bytes, because every replica holds it in memory at once. A
+//! larger range is deleted in chunks in key order, each at its own revision. Every key that existed at the start is
+//! deleted. Keys written concurrently into an already deleted chunk remain.
 
 use bytes::Bytes;
 use caucus_api::shard::{Answer, Item, Remove, Removed, Span, Sparing, Txn, TxnDone};
@@ -15,12 +15,12 @@ use super::{Next, Transacted};
 use crate::router::nonsense;
 use crate::{Error, Listing, Outcome, Reason, Router};
 
-/// Keys of a piece, unless they turn out to be too large.
+/// The initial number of keys per chunk, which is halved if a chunk is too large.
 const PIECE_KEYS: usize = 5000;
-/// Deleted keys and values that one answer holds.
+/// The maximum size of the deleted keys and values in one response.
 const PREVIOUS_BYTES_MAX: usize = 256 << 20;
 
-/// The range that a transaction deletes, if it does nothing else.
+/// Returns the range deletion if it is the transaction's only operation.
 pub(super) fn lone_removal(txn: &Txn) -> Option<&Remove> {
     match (&txn.compares[..], &txn.then[..]) {
         ([], [only]) => match &only.operation {
@@ -34,7 +34,7 @@ pub(super) fn lone_removal(txn: &Txn) -> Option<&Remove> {
     }
 }
 
-/// Whether a transaction was refused for its size.
+/// Returns whether a transaction was rejected for its size.
 pub(super) fn is_too_much(done: &TxnDone) -> bool {
     let kind = done.problem.map(|problem| problem.kind());
     matches!(
@@ -44,13 +44,13 @@ pub(super) fn is_too_much(done: &TxnDone) -> bool {
 }
 
 impl Router {
-    /// Deletes a range of any size, with the exact count. `next`: the deadline of a step that begins now. The revision is
-    /// that of the last piece.
+    /// Deletes a range of any size and returns the exact count, with the revision of the last chunk. `next` returns the
+    /// deadline for each step.
     ///
     /// # Errors
     ///
-    /// [`Reason::Invalid`] before anything is deleted, if the records are wanted and too large for one answer. Of any
-    /// other the outcome is unknown as soon as a piece has gone: the same again deletes the rest.
+    /// Fails with [`Reason::Invalid`] before deleting anything if the previous records are requested and too large for
+    /// one response. Any other error has an unknown outcome once a chunk has been deleted; a retry deletes the rest.
     pub(crate) async fn remove_in_pieces(
         &self,
         remove: Remove,
@@ -66,7 +66,7 @@ impl Router {
             (Ok(mut transacted), _) if transacted.done.problem.is_none() => {
                 let answer = Some(TxnOpAnswer::Removed(all));
                 transacted.done.answers = vec![Answer { answer }];
-                // It stands in several places.
+                // The deletion spans several log entries.
                 transacted.position = None;
                 Ok(transacted)
             }
@@ -79,7 +79,7 @@ impl Router {
         }
     }
 
-    /// The pieces one after the other, noted in `all`; what became of the last.
+    /// Deletes the chunks sequentially, accumulating results in `all`, and returns the result of the last chunk.
     async fn remove_each(
         &self,
         remove: Remove,
@@ -122,7 +122,7 @@ impl Router {
         }
     }
 
-    /// The key behind so many from `start` on; `None`: there are no more.
+    /// Returns the key that follows the first `keys` keys from `start`, or `None` if there are no more.
     async fn piece_end(
         &self,
         start: &Bytes,
@@ -140,7 +140,7 @@ impl Router {
         Ok(self.list(&listing, Revision(0), deadline).await?.next)
     }
 
-    /// Refuses what wouldn't fit into an answer, while nothing is deleted yet.
+    /// Checks that the deleted records would fit in one response, before anything is deleted.
     async fn check_previous(&self, span: &Span, deadline: Next<'_>) -> Result<(), Error> {
         let mut listing = Listing {
             start: span.start.clone(),
@@ -155,7 +155,8 @@ impl Router {
             if bytes > PREVIOUS_BYTES_MAX {
                 return Err(Error {
                     reason: Reason::Invalid(format!(
-                        "the deleted records are more than {PREVIOUS_BYTES_MAX} bytes: delete without asking for them"
+                        "the deleted records exceed {PREVIOUS_BYTES_MAX} bytes: retry without \
+                         requesting the previous values"
                     )),
                     outcome: Outcome::NotApplied,
                 });

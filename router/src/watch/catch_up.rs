@@ -1,4 +1,4 @@
-//! A group watch that reads the past by itself, until it is where its follower is.
+//! Catch-up: a group watch reads history on its own until it reaches its follower's position.
 
 use caucus_api::shard::Interest;
 use caucus_planted as planted;
@@ -12,7 +12,7 @@ use super::group_watches::{GroupWatchId, GroupWatchSpec};
 use super::sender::Offered;
 use crate::{Reason, Router};
 
-/// A group watch that reads the past.
+/// A group watch that is reading history.
 pub(super) struct CatchUp {
     router: Router,
     group: GroupId,
@@ -38,7 +38,7 @@ impl CatchUp {
         }
     }
 
-    /// Begins, in a task of its own.
+    /// Spawns the catch-up task for a new group watch.
     pub(super) fn begin(self) {
         tokio::spawn(async move {
             let ended = match self.refusal().await {
@@ -49,7 +49,8 @@ impl CatchUp {
         });
     }
 
-    /// Reads on after a revision, in a task of its own. `marks`: tells first that it is there.
+    /// Spawns a catch-up task that resumes after revision `at`. With `marks`, it first sends a progress notification
+    /// for `at`.
     pub(super) fn go_on(self, at: u64, marks: bool) {
         tokio::spawn(async move {
             let ended = self.run(at, marks).await;
@@ -64,7 +65,7 @@ impl CatchUp {
         }
     }
 
-    /// The reason that it may not begin where it is to.
+    /// Returns the reason why the watch cannot start at its revision, if any.
     async fn refusal(&self) -> Option<End> {
         if !self.spec.strict || planted::is(planted::COMPACTION_NOT_TOLD) {
             return None;
@@ -82,13 +83,14 @@ impl CatchUp {
                 Some(End::Compacted { revision })
             }
             Ok(_) => None,
-            // That it has moved is found out again by reading on.
+            // The following read detects the move again.
             Err(ReplayError::Moved) => None,
             Err(ReplayError::Failed(error)) => Some(end(error, self.spec.after)),
         }
     }
 
-    /// Until the group watch is synced or its reader gone; else why it ended.
+    /// Reads history until the group watch is synced or its consumer is gone. Returns `Some` if the watch must end for
+    /// another reason.
     async fn run(&self, mut at: u64, marks: bool) -> Option<Ending> {
         if marks {
             let mark = WatchUpdate::Events {
@@ -114,7 +116,7 @@ impl CatchUp {
             {
                 return Some(lagging(at));
             }
-            // Without an answer the group watch was removed.
+            // A dropped sender means that the group watch was removed.
             let through = match promoted.await.ok()? {
                 Promoted::Synced => return None,
                 Promoted::Behind(position) => position,
@@ -126,7 +128,7 @@ impl CatchUp {
                 .replay(self.group, rules, &interest, (at, through));
             let read = tokio::select! {
                 read = read => read,
-                // Nobody waits for it any more, and the group may be away for long.
+                // The consumer is gone, and the group may be unavailable for a long time.
                 () = self.spec.sender.closed() => return self.gone(),
             };
             let Heard { events, position } = match read {
@@ -146,9 +148,9 @@ impl CatchUp {
         }
     }
 
-    /// Its reader has gone.
+    /// Removes the group watch after its consumer is gone.
     fn gone(&self) -> Option<Ending> {
-        // If the follower has gone too, so has the group watch.
+        // If the follower has exited, the group watch is already removed.
         let _ = self.follower.send(Command::Remove(self.group_watch));
         None
     }
@@ -161,7 +163,8 @@ fn lagging(at: u64) -> Ending {
 fn end(error: crate::Error, at: u64) -> End {
     match error.reason {
         Reason::Compacted { revision } => End::Compacted {
-            // Nodes of an earlier release keep nothing of the compacted revision itself, and refuse that too.
+            // Nodes of an earlier release keep no events of the compacted revision itself, and reject that revision
+            // too.
             revision: revision.max(at + 2),
         },
         Reason::Unavailable(_) | Reason::Busy(_) | Reason::Deadline => {

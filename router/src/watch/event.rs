@@ -1,4 +1,4 @@
-//! Messages of a watch.
+//! Watch events and updates.
 
 use std::sync::Arc;
 
@@ -8,21 +8,21 @@ use prost::Message as _;
 
 use crate::Denial;
 
-/// A change of a key.
+/// A change to a key.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Event {
-    /// The revision at which it happened.
+    /// The revision of the change.
     pub revision: u64,
     /// The key.
     pub key: Bytes,
-    /// The record since then; `None`: it was deleted.
+    /// The new record, or `None` if the key was deleted.
     pub record: Option<Record>,
-    /// The record before, if that was asked for and there was something.
+    /// The previous record, if it was requested and the key existed.
     pub previous: Option<Record>,
 }
 
 impl Event {
-    /// The memory that it takes, about.
+    /// Returns the approximate memory size in bytes.
     pub(super) fn size(&self) -> usize {
         let size = |record: &Option<Record>| {
             let record = record.as_ref();
@@ -32,50 +32,50 @@ impl Event {
     }
 }
 
-/// News for a watch.
+/// An update for a watch.
 #[derive(Debug, Clone, PartialEq)]
 pub enum WatchUpdate {
-    /// Changes in the order of revisions, those of one revision all together; none at or below
-    /// `through` follows. There may be no changes.
+    /// Events in revision order, never splitting a revision. No event at or below `through` follows. The list may be
+    /// empty.
     Events {
-        /// The changes.
+        /// The events.
         events: Vec<Arc<Event>>,
-        /// Up to where the watch has got.
+        /// The revision that the watch has reached.
         through: u64,
     },
-    /// Nothing more comes.
+    /// The watch has ended.
     Ended(End),
 }
 
-/// A reason to end a watch.
+/// The reason why a watch ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum End {
-    /// The changes that it needs next are compacted.
+    /// The next events of the watch are compacted.
     Compacted {
-        /// A watch may begin here, with what happened at this very revision.
+        /// The lowest valid start revision, inclusive.
         revision: u64,
     },
-    /// Its reader took nothing for too long, or a group that it waits for doesn't answer.
+    /// The consumer stalled for too long, or a group that the watch depends on is not responding.
     Lagging {
-        /// A new watch from here on misses nothing.
+        /// The revision from which a new watch misses no event.
         resume: u64,
     },
-    /// Its reader may not see this any more.
+    /// The consumer no longer has permission for the watched keys.
     Denied(Denial),
-    /// It was refused.
+    /// The watch was rejected.
     Refused(String),
 }
 
-/// The end of a watch in one group.
+/// The end of a group watch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Ending {
     pub(super) end: End,
-    /// Only because its keys have moved: whoever reads it isn't told, and it goes on where they are.
+    /// Whether it ended only because its keys moved. The watch then resumes transparently in the new group.
     pub(super) has_moved: bool,
 }
 
 impl Ending {
-    /// Its keys have moved. `resume`: what is missing begins here.
+    /// Returns the ending for moved keys. `resume` is the first undelivered revision.
     pub(super) fn moved(resume: u64) -> Ending {
         Ending {
             end: End::Lagging { resume },
@@ -93,7 +93,7 @@ impl From<End> for Ending {
     }
 }
 
-/// Reads events as groups tell them; `None`: they can't be read.
+/// Decodes the events from a group. Returns `None` if they are malformed.
 pub(super) fn read(events: Vec<shard::Event>) -> Option<Vec<Arc<Event>>> {
     let record = |bytes: Bytes| match bytes.is_empty() {
         true => Some(None),

@@ -1,4 +1,4 @@
-//! One question to a group's leader, and the answer.
+//! Follow and replay requests to a group's leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,14 +16,14 @@ use crate::retry::{AttemptError, Retry};
 use crate::router::nonsense;
 use crate::{Error, Outcome, Reason, Router};
 
-/// The time for which a leader keeps a question open when nothing happens.
+/// How long the leader holds a long-poll request open when there are no events.
 const WAIT: Duration = Duration::from_secs(2);
-/// The time that an answer may take beyond that before the leader is given up.
+/// The extra time allowed for a response before the router abandons the leader.
 const SLACK: Duration = Duration::from_secs(2);
-/// The time after which the past is asked for again.
+/// The timeout after which a history request is retried.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A question that is under way.
+/// An in-flight follow request.
 pub(super) struct Asked {
     sent: Sent,
     pending: Pending,
@@ -32,36 +32,35 @@ pub(super) struct Asked {
     early: Option<Heard>,
 }
 
-/// A reason for a question to have no answer.
+/// The failure of a follow request.
 pub(super) enum WatchError {
-    /// The changes that the session needs next are compacted: the first revision that a watch may
-    /// begin at.
+    /// The next events of the session are compacted. Holds the lowest valid start revision.
     Compacted(u64),
-    /// Some of what is watched is in another group now.
+    /// Some watched keys have moved to another group.
     Moved,
-    /// Ask anew, the named node or any other, after a pause.
+    /// A transient failure: retry after a pause, on the given node or any other.
     Other {
         reason: &'static str,
         next: Option<NodeId>,
     },
 }
 
-/// A reason not to read the past of a group.
+/// The failure of a history read.
 pub(super) enum ReplayError {
-    /// The keys are in another group now.
+    /// The keys have moved to another group.
     Moved,
     Failed(Error),
 }
 
-/// A leader's answer.
+/// The events and position in a leader's response.
 pub(super) struct Heard {
     pub(super) events: Vec<Arc<Event>>,
     pub(super) position: u64,
 }
 
 impl Router {
-    /// Sends a question to the leader of a group, or to the node wanted. `rules`: the version of the routing rules that it was
-    /// made by.
+    /// Sends a follow request to the group's leader, or to the `wanted` node. `rules` is the routing rules version that
+    /// the request is based on.
     pub(super) fn follow(
         &self,
         group: GroupId,
@@ -92,7 +91,7 @@ impl Router {
         }
     }
 
-    /// Waits for the answer to a question.
+    /// Waits for the response to a follow request.
     pub(super) async fn heard(&self, asked: &mut Asked) -> Result<Heard, WatchError> {
         if let Some(heard) = asked.early.take() {
             return Ok(heard);
@@ -126,8 +125,7 @@ impl Router {
         std::future::pending().await
     }
 
-    /// Reads what happened to keys of a group after a revision; all up to `through` is known to be
-    /// applied.
+    /// Reads the events of a group after revision `after`. All revisions up to `through` are known to be applied.
     pub(super) async fn replay(
         &self,
         group: GroupId,
@@ -147,9 +145,9 @@ impl Router {
         .ok_or_else(|| ReplayError::Failed(nonsense(Outcome::Read)))
     }
 
-    /// Up to where a group has been compacted.
+    /// Returns the compacted revision of a group.
     pub(super) async fn compacted(&self, group: GroupId) -> Result<u64, ReplayError> {
-        // Nothing is between a key and itself: only what is told beside the keys is wanted.
+        // The range is empty, because only the response metadata is needed.
         let nowhere = Bytes::from_static(b"\0");
         let body = RequestBody::List(List {
             start: nowhere.clone(),
@@ -163,8 +161,8 @@ impl Router {
         }
     }
 
-    /// Asks a group's leader until there is an answer, as long as the reason to fail may pass. `salt`: so that not all
-    /// pause alike. `rules`: the version of the routing rules that it was made by, if that matters.
+    /// Sends a request to a group's leader and retries transient errors indefinitely. `salt` seeds the backoff jitter.
+    /// `rules` is the routing rules version that the request is based on, if it depends on one.
     async fn insist(
         &self,
         group: GroupId,
@@ -180,7 +178,7 @@ impl Router {
                 return Err(ReplayError::Moved);
             }
             let target = Target::Group(&table, group);
-            // The patience of the one before was that of its deadline, which has passed.
+            // The previous retry state ended with its deadline.
             let retry = Retry::new(false, salt);
             let asked = self.run_target(target, body, 0, retry, deadline, None);
             match asked.await {

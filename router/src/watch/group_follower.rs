@@ -1,4 +1,4 @@
-//! The watches of one group: follows its leader and passes on what it tells.
+//! The per-group watch task, which follows the group's leader and forwards its events to group watches.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Mutex;
@@ -17,49 +17,49 @@ use super::group_watches::{GroupWatchId, GroupWatchSpec, GroupWatches};
 use crate::Router;
 use crate::router::WeakRouter;
 
-/// Spans that one question tells the leader of.
+/// The maximum number of span updates in one follow request.
 const TOLD_MAX: usize = 10_000;
-/// Between attempts to find the leader.
+/// The delay between attempts to find the leader.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Requests to the follower of a group. Each group watch has at most a few of these under way, so their queue
-/// is bounded by the number of group watches.
+/// A command to a group's follower. Each group watch has only a few commands pending, so the number of group watches
+/// bounds the queue.
 pub(super) enum Command {
     Add(GroupWatchId, GroupWatchSpec),
     /// A group watch has caught up to a revision.
     Promote(GroupWatchId, u64, oneshot::Sender<Promoted>),
-    /// A group watch is to be told when nothing at or below a revision follows, which was granted.
+    /// A group watch requests a progress notification at a granted revision.
     Reach(GroupWatchId, u64),
     Remove(GroupWatchId),
 }
 
-/// The answer to a group watch that has caught up to a revision.
+/// The response to a group watch that has caught up to a revision.
 pub(super) enum Promoted {
-    /// From now on it is passed on what the leader tells.
+    /// The follower forwards the leader's events to the group watch from now on.
     Synced,
-    /// The follower is further.
+    /// The follower is ahead, at this position.
     Behind(u64),
-    /// Its keys are in another group now.
+    /// The watched keys have moved to another group.
     Moved,
 }
 
-/// The followers of all groups, as far as they were needed.
+/// The followers of all groups, created on demand.
 #[derive(Default)]
 pub(crate) struct GroupFollowers {
-    /// The last group watch.
+    /// The last allocated group watch id.
     last: AtomicU64,
     followers: Mutex<HashMap<GroupId, mpsc::UnboundedSender<Command>>>,
 }
 
 impl GroupFollowers {
-    /// The number of a new group watch.
+    /// Allocates a group watch id.
     pub(super) fn next(&self) -> GroupWatchId {
         self.last.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// The way to the follower of a group.
+    /// Returns the command channel of a group's follower, spawning the follower if necessary.
     pub(super) fn of(&self, router: &Router, group: GroupId) -> mpsc::UnboundedSender<Command> {
-        let mut followers = self.followers.lock().expect("no panic under this lock");
+        let mut followers = self.followers.lock().expect("the mutex is not poisoned");
         if let Some(follower) = followers
             .get(&group)
             .filter(|follower| !follower.is_closed())
@@ -92,33 +92,34 @@ impl GroupFollowers {
     }
 }
 
-/// The task of one group.
+/// The follower task of one group.
 struct GroupFollower {
     router: WeakRouter,
     group: GroupId,
-    /// The version of the routing rules by which all group watches are here.
+    /// The routing rules version under which all current group watches were routed here.
     rules: u64,
     watcher: u64,
     to_self: mpsc::WeakUnboundedSender<Command>,
     group_watches: GroupWatches,
-    /// The number of the last question, and of the last that was answered.
+    /// The sequence numbers of the last request sent and of the last one that got a response.
     turn: u64,
     answered: u64,
-    /// All up to here has been passed on to the synced group watches; `None`: not known yet.
+    /// The revision up to which all events have been forwarded to the synced group watches, or `None` if not yet known.
     position: Option<u64>,
-    /// With their numbers; at most two: a second one makes the leader answer the first at once.
+    /// The in-flight requests with their sequence numbers. There are at most two: the second makes the leader respond
+    /// to the first immediately.
     asked: VecDeque<(u64, Asked)>,
-    /// The revision that the last question asked to be reached.
+    /// The progress revision requested by the last request.
     asked_reach: u64,
-    /// Whether the leader knows what is watched, or is being told all of it.
+    /// Whether the leader has the set of watched spans, or is being sent the full set.
     in_session: bool,
     telling_all: bool,
-    /// The node to be asked next, if that isn't the leader known.
+    /// The node to try next instead of the known leader.
     wanted: Option<NodeId>,
-    /// After a failure.
+    /// The earliest time of the next request after a failure.
     not_before: Instant,
     promoting: Vec<Promoting>,
-    /// Revisions with the group watches that wait for them; some may have gone.
+    /// Requested progress revisions with their group watches, some of which may have been removed.
     reaching: BTreeSet<(u64, GroupWatchId)>,
 }
 
@@ -136,10 +137,10 @@ impl GroupFollower {
                 return;
             };
             self.ask(&router);
-            // The question tells the leader of new group watches. Those that are where the follower is needn't wait for
-            // its answer, which may take long.
+            // The request registers new group watches with the leader. Those already at the follower's position need
+            // not wait for the response, which may take long.
             self.promote();
-            // Held only while there is an answer to wait for: a router that nobody uses any more goes.
+            // The router is held only while a request is in flight, so that an unused router can be dropped.
             let router = (!self.asked.is_empty()).then_some(router);
             let pauses = !self.group_watches.is_empty() && router.is_none();
             let not_before = self.not_before;
@@ -150,7 +151,7 @@ impl GroupFollower {
                     while let Ok(command) = commands.try_recv() {
                         self.take(command);
                     }
-                    // The follower may be there already.
+                    // The follower may already have reached a requested revision.
                     self.tell_reached();
                 }
                 heard = next(router.as_ref(), &mut self.asked) => {
@@ -167,7 +168,7 @@ impl GroupFollower {
         match command {
             Command::Add(group_watch, spec) => {
                 self.follow_rules(spec.rules);
-                // One that comes late finds out when it has caught up.
+                // A group watch with outdated rules learns of the change when it has caught up.
                 if spec.rules == self.rules {
                     self.group_watches.add(group_watch, spec);
                 }
@@ -190,7 +191,7 @@ impl GroupFollower {
         }
     }
 
-    /// Lets all group watches begin anew that were made by older routing rules: they may have keys in other groups now.
+    /// Restarts all group watches that were routed by older rules, because their keys may now be in other groups.
     fn follow_rules(&mut self, version: u64) {
         if version <= self.rules {
             return;
@@ -201,11 +202,11 @@ impl GroupFollower {
         end_moved(all, position);
     }
 
-    /// Asks the next question, if there is reason to.
+    /// Sends the next follow request, if one is needed.
     fn ask(&mut self, router: &Router) {
         self.follow_rules(router.rules_version());
         if self.group_watches.is_empty() {
-            // The leader forgets this router. What happens until somebody watches is nobody's.
+            // The leader will drop this router's session. No events are needed until the next watch is added.
             self.asked.clear();
             self.reaching.clear();
             self.in_session = false;
@@ -233,18 +234,18 @@ impl GroupFollower {
         self.send(router, follow);
     }
 
-    /// The highest revision above the position that a group watch waits for, or 0.
+    /// Returns the highest requested progress revision above the position, or 0.
     fn reach(&self) -> u64 {
         let reach = self.reaching.last().map(|(revision, _)| *revision);
         let reach = reach.filter(|reach| Some(*reach) > self.position);
         reach.unwrap_or(0)
     }
 
-    /// Begins a session with the leader, which is told all that is watched, from the position on. Without one
-    /// the first question only asks where the group is, and the next ones tell.
+    /// Starts a session with the leader, sending all watched spans and resuming from the position. If the position is
+    /// unknown, the first request only fetches it, and later requests send the spans.
     fn begin(&mut self, router: &Router) {
         self.in_session = true;
-        // Also what an earlier session was told: this one knows nothing.
+        // A new session has no state, so all spans are sent again.
         self.group_watches.tell_all();
         let mut follow = match self.position {
             None => {
@@ -265,8 +266,8 @@ impl GroupFollower {
         self.send(router, follow);
     }
 
-    /// A question that tells of what the leader doesn't know; `of`: by which question the group watches count as
-    /// told of.
+    /// Builds a request with the span updates that the leader lacks. `of` is the request number from which the group
+    /// watches count as registered.
     fn question(&mut self, of: u64) -> Follow {
         let changes = self.group_watches.take_untold(TOLD_MAX, of);
         self.turn += 1;
@@ -316,7 +317,7 @@ impl GroupFollower {
         }
     }
 
-    /// Tells those who wait for it that nothing up to the position follows.
+    /// Sends a progress notification to the group watches whose requested revision has been reached.
     fn tell_reached(&mut self) {
         let Some(position) = self.position else {
             return;
@@ -335,17 +336,17 @@ impl GroupFollower {
             if self.group_watches.is_synced(group_watch) {
                 told.push(group_watch);
             } else if self.group_watches.spec(group_watch).is_some() {
-                // One that catches up has not got so far itself.
+                // A group watch that is still catching up has not reached the position.
                 self.reaching.insert((revision, group_watch));
             }
         }
         let full = self.group_watches.deliver_position(&told, position);
-        // They aren't asked for any more, so they must arrive.
+        // The requests are no longer pending, so these notifications must not be dropped.
         self.catch_up(&full, position, true);
     }
 
-    /// Lets group watches that were too slow read on from a revision by themselves. `marks`: they are to be told
-    /// first that they have got so far.
+    /// Demotes slow group watches to catch up on their own after revision `from`. With `marks`, each first receives a
+    /// progress notification.
     fn catch_up(&self, group_watches: &[GroupWatchId], from: u64, marks: bool) {
         if group_watches.is_empty() {
             return;
@@ -369,13 +370,13 @@ impl GroupFollower {
         }
     }
 
-    /// Syncs the group watches that have caught up, and tells the others how far they have to go.
+    /// Marks the group watches that have caught up as synced, and sends the others the position to reach.
     fn promote(&mut self) {
         let group_watches = &self.group_watches;
         let is_there = |one: &mut Promoting| group_watches.spec(one.group_watch).is_some();
         let there: Vec<Promoting> = self.promoting.extract_if(.., is_there).collect();
         for moved in std::mem::replace(&mut self.promoting, there) {
-            // One that was closed doesn't listen.
+            // A closed group watch has dropped its receiver.
             let _ = moved.told.send(Promoted::Moved);
         }
         let Some(position) = self.position else {
@@ -425,7 +426,7 @@ impl GroupFollower {
                 tracing::debug!(
                     group = self.group.0,
                     stumble = reason,
-                    "a watch looks for its leader"
+                    "watch request failed; looking for the leader"
                 );
                 self.wanted = next;
             }
@@ -434,7 +435,7 @@ impl GroupFollower {
 }
 
 impl GroupFollower {
-    /// Ends the group watches whose keys are in other groups now: they go on there.
+    /// Ends the group watches whose keys have moved, so that they resume in the new groups.
     fn let_go(&mut self) {
         let Some(table) = self.router.upgrade().and_then(|router| router.table()) else {
             return;
@@ -450,7 +451,7 @@ impl GroupFollower {
     }
 }
 
-/// Tells group watches that their keys have moved. Those that aren't synced find out by themselves.
+/// Notifies synced group watches that their keys have moved. Unsynced ones detect the move themselves.
 fn end_moved(gone: Vec<(GroupWatchSpec, bool)>, position: u64) {
     for (spec, _) in gone.into_iter().filter(|(_, is_synced)| *is_synced) {
         let resume = position.max(spec.after) + 1;

@@ -1,4 +1,4 @@
-//! The watches of one group: which there are, and who is told what.
+//! The set of watches on one group, and event dispatch to them.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -11,21 +11,21 @@ use caucus_ring::{Vnode, VnodeSet};
 use super::event::{End, Event, WatchUpdate};
 use super::sender::{Offered, WatchSender};
 
-/// The number of a group watch, never used twice by a follower.
+/// The id of a group watch, which a follower never reuses.
 pub(super) type GroupWatchId = u64;
 
-/// The keys and the beginning of a group watch.
+/// The keys and start revision of a group watch.
 #[derive(Debug, Clone)]
 pub(super) struct GroupWatchSpec {
-    /// The keys, and of a range the vnodes of this group.
+    /// The watched keys. A range also lists its vnodes in this group.
     pub(super) span: Span,
-    /// The version of the routing rules by which it was found out that the keys are in this group.
+    /// The routing rules version under which the keys were routed to this group.
     pub(super) rules: u64,
-    /// With the record before each change.
+    /// Whether events include the previous record.
     pub(super) previous: bool,
-    /// Only changes above this.
+    /// Only events above this revision are delivered.
     pub(super) after: u64,
-    /// It ends if that is below what is compacted, though it may miss nothing.
+    /// Whether a compacted start revision ends the watch even if it would miss no event.
     pub(super) strict: bool,
     pub(super) sender: WatchSender,
 }
@@ -33,27 +33,27 @@ pub(super) struct GroupWatchSpec {
 /// A watch in one group.
 struct GroupWatch {
     spec: GroupWatchSpec,
-    /// Whether it is passed on what the leader tells; else it catches up.
+    /// Whether the follower forwards the leader's events to this watch. Otherwise the watch is catching up.
     synced: bool,
-    /// The events for it with the next delivery.
+    /// The events queued for the next delivery.
     ready: Vec<Arc<Event>>,
 }
 
 /// The watches of one span.
 struct Watched {
-    /// Without vnodes.
+    /// The span, without vnodes.
     span: Span,
     group_watches: HashSet<GroupWatchId>,
-    /// The vnodes that they take to be here, as spans have them: all the same, but for those that were opened before some vnodes
-    /// have moved.
+    /// The vnode sets that the watches expect in this group, keyed by their packed form. The sets differ only for
+    /// watches opened before a vnode move.
     vnodes: BTreeMap<Bytes, TakenToBeHere>,
     previous: bool,
-    /// The question that tells the leader of it; 0: one before the last answer, or none yet if it waits to
-    /// be told.
+    /// The number of the request that registers the span with the leader. 0 means a request before the last response,
+    /// or that the span is still waiting to be sent.
     since_turn: u64,
 }
 
-/// Vnodes that some group watches take to be here.
+/// A vnode set that some group watches expect in this group.
 struct TakenToBeHere {
     vnodes: VnodeSet,
     /// The number of those group watches.
@@ -61,14 +61,15 @@ struct TakenToBeHere {
 }
 
 impl Watched {
-    /// Whether a group watch with these vnodes hears here of a key in that one. The leader tells all that somebody wants: who watches
-    /// the same key by an older map hears of it from another group, or has.
+    /// Returns whether a group watch with the vnode set `packed` receives events for `vnode` from this group. The
+    /// leader sends the events of all watches, but a watch routed by an older map gets the same key's events from
+    /// another group.
     fn hears(&self, packed: &Bytes, vnode: Vnode) -> bool {
         let known = self.vnodes.get(packed);
         known.is_some_and(|known| known.vnodes.contains(vnode))
     }
 
-    /// What the leader is told.
+    /// Returns the interest to register with the leader.
     fn interest(&self) -> Interest {
         let vnodes = match self.vnodes.len() {
             1 => self.vnodes.keys().next().cloned().unwrap_or_default(),
@@ -98,12 +99,12 @@ fn vnodes(packed: &[u8]) -> VnodeSet {
 pub(super) struct GroupWatches {
     all: HashMap<GroupWatchId, GroupWatch>,
     interests: Interests<Watched>,
-    /// News for the leader: spans with and without the record before, and spans that nobody watches
-    /// any more.
+    /// Updates not yet sent to the leader: the interest of an added or changed span, or `None` for a span that is no
+    /// longer watched.
     untold: HashMap<Name, Option<Interest>>,
 }
 
-/// Changes of what is watched, for the leader.
+/// Updates to the watched spans, to be sent to the leader.
 #[derive(Default)]
 pub(super) struct Changes {
     pub(super) add: Vec<Interest>,
@@ -191,7 +192,7 @@ impl GroupWatches {
         Some(group_watch.spec)
     }
 
-    /// Removes those whose keys aren't here any more; with whether they were synced.
+    /// Removes and returns the group watches whose keys have moved, each with whether it was synced.
     pub(super) fn take_moved(
         &mut self,
         is_here: impl Fn(&Span) -> bool,
@@ -221,7 +222,7 @@ impl GroupWatches {
         gone.collect()
     }
 
-    /// Removes all; with whether they were synced.
+    /// Removes and returns all group watches, each with whether it was synced.
     pub(super) fn take_all(&mut self) -> Vec<(GroupWatchSpec, bool)> {
         let all: Vec<GroupWatchId> = self.all.keys().copied().collect();
         let all = all.into_iter().filter_map(|id| {
@@ -235,7 +236,7 @@ impl GroupWatches {
         self.all.get(&id).map(|group_watch| &group_watch.spec)
     }
 
-    /// Whether the leader tells of a group watch's keys all that comes after the answer to the question
+    /// Returns whether the leader will send all events for the group watch's keys that follow its response to request
     /// `answered`.
     pub(super) fn is_told_of(&mut self, id: GroupWatchId, answered: u64) -> bool {
         let Some(group_watch) = self.all.get(&id) else {
@@ -248,8 +249,8 @@ impl GroupWatches {
         watched.is_some_and(|watched| watched.since_turn <= answered + 1)
     }
 
-    /// From now on it is passed on what the leader tells, above what it has read by itself: that may be
-    /// more than the follower has been told.
+    /// Marks a group watch as synced. It receives only events above `at`, the revision that it has read on its own,
+    /// which may be ahead of the follower.
     pub(super) fn set_synced(&mut self, id: GroupWatchId, at: u64) {
         if let Some(group_watch) = self.all.get_mut(&id) {
             group_watch.spec.after = group_watch.spec.after.max(at);
@@ -263,7 +264,7 @@ impl GroupWatches {
             .is_some_and(|group_watch| group_watch.synced)
     }
 
-    /// The next changes for the leader, at most so many, which the question `turn` will carry.
+    /// Takes up to `max` pending updates, to be sent in request `turn`.
     pub(super) fn take_untold(&mut self, max: usize, turn: u64) -> Changes {
         let mut changes = Changes::default();
         let names: Vec<_> = self.untold.keys().take(max).cloned().collect();
@@ -288,15 +289,15 @@ impl GroupWatches {
         changes
     }
 
-    /// Forgets what the leader was told: it will be told all.
+    /// Marks all spans as unsent, so that the leader receives the full set.
     pub(super) fn tell_all(&mut self) {
         let all = self.interests.iter();
         let all = all.map(|(span, watched)| (name(&span), Some(watched.interest())));
         self.untold = all.collect();
     }
 
-    /// Passes on what the leader told, up to `through`. Group watches whose senders are full stop being synced, and
-    /// those whose reader has gone are removed; both are returned. `vnode`: that of a key.
+    /// Dispatches the leader's events up to `through`. Returns the group watches whose queues are full, which become
+    /// unsynced, and those whose consumer is gone, which must be removed. `vnode` maps a key to its vnode.
     pub(super) fn deliver(
         &mut self,
         events: &[Arc<Event>],
@@ -312,7 +313,7 @@ impl GroupWatches {
                     true => *of_key.get_or_insert_with(|| vnode(&event.key)),
                     false => None,
                 };
-                // As a rule all have the same ones, and needn't be asked one by one.
+                // Usually all watches have the same vnode set, so one check covers them all.
                 let hear_alike = watched.vnodes.len() == 1;
                 let hears = |packed: &Bytes| vnode.is_none_or(|vnode| watched.hears(packed, vnode));
                 if hear_alike && !watched.vnodes.keys().all(hears) {
@@ -359,8 +360,8 @@ impl GroupWatches {
         (full, gone)
     }
 
-    /// Tells some group watches how far they have got. Those that can't be told are returned as by
-    /// [`deliver`](Self::deliver).
+    /// Sends a progress notification to the given group watches. Returns those whose queues are full, as
+    /// [`deliver`](Self::deliver) does.
     pub(super) fn deliver_position(
         &mut self,
         group_watches: &[GroupWatchId],
@@ -387,7 +388,7 @@ impl GroupWatches {
         full
     }
 
-    /// Ends the synced group watches, which have missed what is compacted now.
+    /// Ends the synced group watches, which have missed events that are now compacted.
     pub(super) fn end_synced(&mut self, end: &End) {
         let synced: HashSet<GroupWatchId> = self
             .all
@@ -442,11 +443,11 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_of_a_range_hears_nothing_that_is_told_for_others() {
+    fn range_watch_ignores_events_outside_its_vnodes() {
         let (messages, mut queue) = mpsc::unbounded_channel();
         let mut group_watches = GroupWatches::default();
         let sender = |watch| WatchSender::new((watch, 1), 2, messages.clone());
-        // It hears of 7 from another group, where that was when it was opened.
+        // This watch receives vnode 7 from another group, which owned it when the watch was opened.
         group_watches.add(1, range(&[3, 5], sender(1)));
         group_watches.add(2, spec(sender(2), 0));
         group_watches.set_synced(1, 0);
@@ -457,22 +458,29 @@ mod tests {
     }
 
     #[test]
-    fn watches_hear_of_their_own_vnodes_while_some_move() {
+    fn watches_receive_only_their_own_vnodes_during_a_move() {
         let (messages, mut queue) = mpsc::unbounded_channel();
         let mut group_watches = GroupWatches::default();
         let sender = |watch| WatchSender::new((watch, 1), 2, messages.clone());
         group_watches.add(1, range(&[3, 5], sender(1)));
-        // Opened when 7 had come.
+        // This watch was opened after vnode 7 moved here.
         group_watches.add(2, range(&[3, 5, 7], sender(2)));
         let told = group_watches.take_untold(10, 1).add;
         let span = told[0].span.clone().unwrap_or_default();
-        assert_eq!(vnodes(&span.vnodes).len(), 3, "the leader hears of all");
+        assert_eq!(
+            vnodes(&span.vnodes).len(),
+            3,
+            "the leader receives the union of the vnodes"
+        );
         group_watches.set_synced(1, 0);
         group_watches.set_synced(2, 0);
         deliver(&mut group_watches, &[event(4)], 4);
         assert_eq!(queue.try_recv().unwrap().watch, 2);
-        assert!(queue.try_recv().is_err(), "the first hears of it elsewhere");
-        // Now 7 goes on.
+        assert!(
+            queue.try_recv().is_err(),
+            "the first watch receives the event from another group"
+        );
+        // Vnode 7 moves away.
         let moved = group_watches.take_moved(|span| !vnodes(&span.vnodes).contains(Vnode(7)));
         assert_eq!(moved.len(), 1);
         assert!(moved[0].1 && group_watches.spec(1).is_some());
@@ -496,21 +504,21 @@ mod tests {
     }
 
     #[test]
-    fn events_that_a_watch_has_read_itself_are_not_told_again() {
+    fn events_read_during_catch_up_are_not_delivered_again() {
         let (messages, mut queue) = mpsc::unbounded_channel();
         let mut group_watches = GroupWatches::default();
         let group_watch = 1;
         group_watches.add(1, spec(WatchSender::new((1, 1), 2, messages), 3));
         assert!(
             !group_watches.is_told_of(group_watch, 4),
-            "the leader doesn't know yet"
+            "the span is not registered yet"
         );
         let told = group_watches.take_untold(10, 5);
         assert_eq!(told.add.len(), 1);
         assert!(group_watches.is_told_of(group_watch, 4));
         deliver(&mut group_watches, &[event(4)], 4);
-        assert!(queue.try_recv().is_err(), "it isn't synced");
-        // It has read up to 6, the follower was told up to 4.
+        assert!(queue.try_recv().is_err(), "the watch is not synced");
+        // The watch has read up to 6, while the follower has received only up to 4.
         group_watches.set_synced(group_watch, 6);
         deliver(&mut group_watches, &[event(5), event(6)], 6);
         assert!(queue.try_recv().is_err());
@@ -521,7 +529,7 @@ mod tests {
     }
 
     #[test]
-    fn watches_of_the_same_keys_are_one_to_the_leader() {
+    fn watches_on_the_same_span_share_one_registration() {
         let (messages, _queue) = mpsc::unbounded_channel();
         let sender = WatchSender::new((1, 1), 2, messages);
         let mut group_watches = GroupWatches::default();
@@ -535,14 +543,17 @@ mod tests {
         };
         group_watches.add(third, previous);
         let more = group_watches.take_untold(10, 2);
-        assert!(more.add[0].previous, "now with the record before");
+        assert!(
+            more.add[0].previous,
+            "the interest now includes the previous record"
+        );
         group_watches.remove(first);
         group_watches.remove(third);
         assert!(!group_watches.has_untold());
         group_watches.tell_all();
         assert!(
             !group_watches.is_told_of(second, 2),
-            "a new leader knows nothing"
+            "a new leader has no registrations"
         );
         assert_eq!(group_watches.take_untold(10, 3).add.len(), 1);
         assert!(group_watches.is_told_of(second, 2));

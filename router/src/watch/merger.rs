@@ -1,7 +1,8 @@
-//! A watch over several groups: tells what happened at a revision when all groups have got so far.
+//! Merges a watch across groups: a revision's events are delivered once all groups have reached that revision.
 //!
-//! Events that wait for groups which are behind stay in the share of their group watch. So one that is ahead by that
-//! much is held up, and reads on from the past later. The one that is furthest behind has nothing that waits: it always goes on.
+//! Events that wait for a lagging group keep holding the credits of their group watch. A group watch that runs out of
+//! credits is therefore paused, and later catches up from history. The slowest group watch has no waiting events, so it
+//! always makes progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,32 +15,32 @@ use super::group_follower::Command;
 use super::group_watches::GroupWatchId;
 use super::sender::{Credit, Offered, WatchMessage, WatchSender};
 
-/// Revisions that are to be reached, at a time; of more than that, the last one is replaced.
+/// The maximum number of pending progress requests. Beyond it, a new request replaces the highest one.
 const WANTED_MAX: usize = 16;
 
-/// The watch in one group.
+/// The merger's input from one group.
 pub(super) struct Part {
     pub(super) group: u32,
     pub(super) follower: mpsc::UnboundedSender<Command>,
     pub(super) group_watch: GroupWatchId,
-    /// It has told all up to here.
+    /// The revision up to which this group has delivered all events.
     pub(super) position: u64,
-    /// Up to where it has been asked to get.
+    /// The highest progress revision requested from this group.
     pub(super) asked: u64,
 }
 
-/// Puts the group watches of one watch into one order.
+/// Merges the group watches of one watch in revision order.
 pub(super) struct Merger {
     pub(super) parts: Vec<Part>,
     pub(super) sender: WatchSender,
     pub(super) pending: Pending,
-    /// All up to here has been told.
+    /// The revision up to which all events have been delivered.
     pub(super) told: u64,
-    /// Somebody wants to hear when it has got so far, also if it has.
+    /// The revisions for which a progress notification is requested, even if they are already reached.
     pub(super) wanted: BTreeSet<u64>,
 }
 
-/// Events by revision, and the shares that they take, by the last revision of each.
+/// Buffered events by revision, and the credits that they hold, keyed by the last revision of each message.
 #[derive(Debug, Default)]
 pub(super) struct Pending {
     events: BTreeMap<u64, Vec<Arc<Event>>>,
@@ -47,7 +48,7 @@ pub(super) struct Pending {
 }
 
 impl Merger {
-    /// Runs until the watch ends. `wants`: revisions that are to be reached.
+    /// Runs until the watch ends. `wants` receives the revisions of progress requests.
     pub(super) async fn run(
         mut self,
         mut messages: mpsc::UnboundedReceiver<WatchMessage>,
@@ -86,7 +87,7 @@ impl Merger {
     fn take(&mut self, message: WatchMessage) -> Result<(), Ending> {
         let (events, through) = match message.update {
             WatchUpdate::Events { events, through } => (events, through),
-            // The others may be ahead of what it was told.
+            // This group may be ahead of the merged stream, so the watch resumes from the merged position.
             WatchUpdate::Ended(End::Lagging { .. }) => {
                 return Err(Ending {
                     has_moved: message.has_moved,
@@ -108,7 +109,7 @@ impl Merger {
         End::Lagging { resume }.into()
     }
 
-    /// Tells what all groups have got to.
+    /// Delivers the events up to the revision that all groups have reached.
     async fn tell(&mut self) -> Result<(), Ending> {
         let positions = self.parts.iter().map(|part| part.position);
         let through = match planted::is(planted::GROUPS_NOT_MERGED) {
@@ -135,7 +136,7 @@ impl Merger {
         }
     }
 
-    /// Asks groups that are behind to show how far they are.
+    /// Requests progress notifications from lagging groups.
     fn ask(&mut self) {
         let newest = self.pending.events.last_key_value();
         let newest = newest.map_or(0, |(revision, _)| *revision);
@@ -143,7 +144,7 @@ impl Merger {
         for part in &mut self.parts {
             if part.position < wanted && part.asked < wanted {
                 part.asked = wanted;
-                // If it has gone, so has everything.
+                // A closed channel means that the router is shutting down.
                 let _ = part.follower.send(Command::Reach(part.group_watch, wanted));
             }
         }
@@ -160,7 +161,7 @@ impl Drop for Merger {
 
 impl Pending {
     fn add(&mut self, events: Vec<Arc<Event>>, share: Option<Credit>) {
-        // In the order of revisions. Without events there is nothing to wait for.
+        // Events arrive in revision order. A message without events releases its credit immediately.
         if let (Some(last), Some(share)) = (events.last(), share) {
             self.shares.entry(last.revision).or_default().push(share);
         }

@@ -1,23 +1,23 @@
-//! Watches: every change of keys and ranges, from a revision on, over all groups.
+//! Watches: streams of every change to keys and ranges from a start revision, across all groups.
 //!
 //! ```text
 //!  leader of a group ◀─ Follow, one at a time ─ GroupFollower ─┬─▶ group watch ─────────▶ Watches
 //!                     ── Followed: events once ▶  (a task)     ├─▶ group watch ─┐           ▲
 //!                                                              │                ├─▶ Merger ─┘
-//!  leader of another ◀───────────────────────▶ GroupFollower ──┴─▶ group watch ─┘  all of a revision together
+//!  leader of another ◀───────────────────────▶ GroupFollower ──┴─▶ group watch ─┘  whole revisions, in order
 //! ```
 //!
-//! A *group watch* is a watch in one group. It is *synced* when the follower passes on to it what the leader tells; a
-//! new one, and one whose reader was too slow, first *catches up*: it reads the past from the group's
-//! index, page by page, no faster than its reader takes it, until it is where the follower is. So nothing is
-//! buffered without a bound, and nothing is lost as long as it isn't compacted.
+//! A *group watch* is a watch within one group. It is *synced* when the follower forwards the leader's events to it. A
+//! new group watch, or one with a slow consumer, first *catches up*: it reads history from the group's index in pages,
+//! at the consumer's pace, until it reaches the follower's position. Buffers are therefore bounded, and no event is
+//! lost unless it is compacted.
 //!
-//! A watch of one directory is one group watch. One over several groups needs an order: what happened at
-//! revision r is told when all of its groups have been told up to r. A group in which nothing happens is
-//! asked to show that (`reach`), and as there is one question at a time, those who wait share it.
+//! A watch on one directory is a single group watch. A watch across groups must order its events: revision r is
+//! delivered once all of its groups have reached r. An idle group is prompted for a progress notification (`reach`).
+//! Only one request is in flight at a time, so waiting watches share it.
 //!
-//! A watch that begins at a revision of its client's choice is refused below the compacted one, whatever happened there;
-//! any other ends as compacted only if it has missed something.
+//! A watch with a client-chosen start revision is rejected if that revision is compacted, even if it would miss no
+//! event. Any other watch fails as compacted only if it has missed an event.
 
 mod catch_up;
 mod event;

@@ -1,4 +1,4 @@
-//! From group watches to who reads them: no group watch takes more than its share of the queue.
+//! Credit-based flow control from group watches to their consumer: each group watch has a bounded share of the queue.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,32 +8,32 @@ use tokio::time::timeout;
 
 use super::event::{Ending, WatchUpdate};
 
-/// The share of the queue for a group watch: so many messages, or so many times [`CREDIT_BYTES`].
+/// The credits of a group watch. Each credit covers one message or [`CREDIT_BYTES`] of events.
 const CREDITS: u32 = 16;
-/// Bytes of events that cost as much as a message.
+/// The number of event bytes that cost one credit.
 const CREDIT_BYTES: usize = 64 << 10;
-/// A reader that takes nothing for so long is left.
+/// The time after which a stalled consumer's watch is ended.
 const STALL_MAX: Duration = Duration::from_secs(30);
 
-/// News for a watch, with the group that they come from.
+/// An update for a watch, with its source group.
 #[derive(Debug)]
 pub struct WatchMessage {
-    /// The watch, as whoever opened it calls it.
+    /// The watch id chosen by the consumer.
     pub watch: u64,
-    /// The group that it comes from; 0 if from several.
+    /// The source group, or 0 for a merged watch.
     pub group: u32,
-    /// The news.
+    /// The update.
     pub update: WatchUpdate,
-    /// Of the watch: a reader may use its own number again.
+    /// The serial number of the watch, which disambiguates a reused watch id.
     pub(super) serial: u64,
-    /// The group watch that it comes from.
+    /// The source group watch.
     pub(super) from: u64,
-    /// See [`Ending`].
+    /// Whether the watch ended only because its keys moved, as in [`Ending`].
     pub(super) has_moved: bool,
     pub(super) credit: Option<Credit>,
 }
 
-/// Gives the group watch's share back when it is dropped, with the message or later.
+/// Returns credits to the group watch when dropped, with the message or later.
 #[derive(Debug)]
 pub(super) struct Credit {
     of: Arc<Semaphore>,
@@ -46,33 +46,33 @@ impl Drop for Credit {
     }
 }
 
-/// The way from a group watch to its reader. What all group watches together have in the queue is bounded by their
-/// number; so the queue itself needs no bound.
+/// The channel from a group watch to its consumer. Credits bound the queued messages of each group watch, so the
+/// channel itself is unbounded.
 #[derive(Debug, Clone)]
 pub(super) struct WatchSender {
     watch: u64,
     serial: u64,
-    /// The group watch.
+    /// The id of the group watch.
     from: u64,
     group: u32,
     messages: mpsc::UnboundedSender<WatchMessage>,
     credits: Arc<Semaphore>,
-    /// The time that it waits for a reader that takes nothing.
+    /// The maximum time to wait for a stalled consumer.
     stall_max: Duration,
 }
 
-/// The fate of an offer.
+/// The result of offering an update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Offered {
     Taken,
-    /// The reader is behind.
+    /// The consumer is lagging.
     Full,
-    /// There is no reader any more.
+    /// The consumer is gone.
     Gone,
 }
 
 impl WatchSender {
-    /// `watch`: as its reader calls it, and its serial number there.
+    /// Creates a sender for the given watch id and serial number.
     pub(super) fn new(
         (watch, serial): (u64, u64),
         group: u32,
@@ -89,12 +89,12 @@ impl WatchSender {
         }
     }
 
-    /// The same of a group watch.
+    /// Sets the id of the source group watch.
     pub(super) fn of(self, from: u64) -> WatchSender {
         WatchSender { from, ..self }
     }
 
-    /// The same to a reader that takes more when others have got as far, however long that takes.
+    /// Disables the stall timeout, for a consumer that waits for other groups to catch up.
     pub(super) fn patient(self) -> WatchSender {
         WatchSender {
             stall_max: Duration::MAX,
@@ -102,7 +102,7 @@ impl WatchSender {
         }
     }
 
-    /// Passes on, if the reader isn't behind.
+    /// Sends an update without waiting, if enough credits are available.
     pub(super) fn offer(&self, update: WatchUpdate) -> Offered {
         let cost = cost(&update);
         match self.credits.try_acquire_many(cost) {
@@ -113,7 +113,7 @@ impl WatchSender {
         self.pass(update, cost)
     }
 
-    /// Passes on when the reader has taken enough of what was before; `Full`: it doesn't.
+    /// Waits for credits and sends an update. Returns `Full` if the consumer stalls.
     pub(super) async fn send(&self, update: WatchUpdate) -> Offered {
         let cost = cost(&update);
         let acquired = tokio::select! {
@@ -127,7 +127,7 @@ impl WatchSender {
         self.pass(update, cost)
     }
 
-    /// Waits until there is no reader any more.
+    /// Waits until the consumer is gone.
     pub(super) async fn closed(&self) {
         self.messages.closed().await;
     }
@@ -152,10 +152,10 @@ impl WatchSender {
         }
     }
 
-    /// Says that nothing more comes; once for a group watch, whether or not its reader is behind.
+    /// Sends the final message, which needs no credits. Called once per group watch.
     pub(super) fn end(&self, ending: impl Into<Ending>) {
         let Ending { end, has_moved } = ending.into();
-        // Nobody is told if nobody reads.
+        // The send fails only if the consumer is gone.
         let _ = self.messages.send(WatchMessage {
             watch: self.watch,
             serial: self.serial,
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lane_takes_its_share_and_no_more() {
+    async fn group_watch_is_limited_to_its_credits() {
         let (messages, mut queue) = mpsc::unbounded_channel();
         let group_watch = WatchSender::new((1, 1), 2, messages.clone());
         let other = WatchSender::new((3, 2), 2, messages);

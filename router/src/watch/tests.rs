@@ -1,5 +1,4 @@
-//! Watches of a router whose only group a test plays: its leader keeps a question open until the next one comes, however
-//! long that takes.
+//! Watch tests against a router with one mock group, whose leader holds each request open until the next one arrives.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -22,7 +21,7 @@ use crate::{Router, RouterOptions};
 const NODE: NodeId = NodeId(1);
 const KEY: Bytes = Bytes::from_static(b"key");
 
-/// The leader.
+/// The mock leader.
 #[derive(Default)]
 struct Leader(Mutex<Played>);
 
@@ -32,7 +31,7 @@ struct Played {
     changes: Vec<u64>,
     position: u64,
     compacted: u64,
-    /// It is of a release that keeps nothing of the compacted revision itself.
+    /// Whether the leader runs a release that keeps no events of the compacted revision itself.
     is_earlier: bool,
     open: Option<(u64, ReplyTo)>,
     questions: usize,
@@ -140,7 +139,7 @@ fn map() -> Arc<ClusterMap> {
     Arc::new(ClusterMap::new(content).unwrap())
 }
 
-/// The watches of a router, and the leader of its group.
+/// Returns the watches of a new router, and the mock leader of its group.
 fn play(played: Played) -> (Watches, Arc<Leader>) {
     let hello = Hello::new("test", 0);
     let peers = Peers::new(Arc::new(TcpNet::default()), hello, PeersOptions::default());
@@ -165,7 +164,7 @@ async fn open(watches: &mut Watches, watch: u64, from: u64, strict: bool) {
     watches.open(watch, &spec, deadline).await.unwrap();
 }
 
-/// The next message: the revisions of its events, or why the watch ended.
+/// Returns the event revisions of the next message, or the reason why the watch ended.
 async fn next(watches: &mut Watches) -> Result<Vec<u64>, End> {
     match watches.next().await.update {
         WatchUpdate::Events { events, .. } => {
@@ -185,38 +184,41 @@ fn past() -> Played {
 }
 
 #[tokio::test]
-async fn the_past_is_told_while_a_question_is_open() {
+async fn history_is_delivered_while_a_follow_request_is_open() {
     let (mut watches, leader) = play(past());
     open(&mut watches, 1, 5, true).await;
     assert_eq!(next(&mut watches).await, Ok(vec![5, 9]));
     {
         let played = leader.0.lock().unwrap();
-        assert_eq!(played.questions, 2, "where it is, and what is watched");
+        assert_eq!(
+            played.questions, 2,
+            "one request for the position, one for the spans"
+        );
         assert!(played.open.is_some());
     }
-    // Nor does who wants to hear how far it has got wait for an answer.
+    // A progress request does not wait for the response either.
     watches.reach(1, Revision(9));
     assert_eq!(next(&mut watches).await, Ok(vec![]));
     assert_eq!(leader.0.lock().unwrap().questions, 2);
-    // Another one that watches the same.
+    // A second watch on the same key.
     open(&mut watches, 2, 9, true).await;
     assert_eq!(next(&mut watches).await, Ok(vec![9]));
     assert_eq!(leader.0.lock().unwrap().questions, 2);
 }
 
 #[tokio::test]
-async fn a_watch_from_below_the_compacted_revision_is_refused() {
+async fn watch_from_a_compacted_revision_is_rejected() {
     let (mut watches, _leader) = play(past());
     open(&mut watches, 1, 4, true).await;
     let compacted = End::Compacted { revision: 5 };
     assert_eq!(next(&mut watches).await, Err(compacted));
-    // One that goes on from what it has seen misses nothing.
+    // A resumed (non-strict) watch succeeds, because it misses no event.
     open(&mut watches, 1, 4, false).await;
     assert_eq!(next(&mut watches).await, Ok(vec![5, 9]));
 }
 
 #[tokio::test]
-async fn a_leader_of_an_earlier_release_says_where_a_watch_may_begin() {
+async fn leader_of_an_earlier_release_reports_the_first_valid_revision() {
     let (mut watches, _leader) = play(Played {
         is_earlier: true,
         ..past()
@@ -243,5 +245,5 @@ async fn a_refused_request_does_not_wait_for_the_open_one() {
         played.questions, 4,
         "the refused request, and a new session"
     );
-    assert_eq!(played.reach, 12, "the new session asks for the revision");
+    assert_eq!(played.reach, 12, "the new session requests the revision");
 }

@@ -1,4 +1,4 @@
-//! All watches of one reader: a connection, a stream.
+//! The set of watches of one consumer, such as a connection or a stream.
 
 use std::collections::HashMap;
 
@@ -16,56 +16,56 @@ use super::merger::{Merger, Part};
 use super::sender::{WatchMessage, WatchSender};
 use crate::{Error, Outcome, Reason, Router};
 
-/// The keys that are watched, and the beginning.
+/// The watched keys and the start revision.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WatchSpec {
     /// The key, or the first key of the range.
     pub start: Bytes,
-    /// The first key after the range; empty: no end. `None`: `start` alone.
+    /// The exclusive end of the range, where empty means unbounded. `None` watches only `start`.
     pub end: Option<Bytes>,
-    /// The first revision whose changes are told; `None`: the next one after all that is granted.
+    /// The first revision to deliver. `None` starts after the last granted revision.
     pub from: Option<Revision>,
-    /// `from` is a revision of the client's own choice: if it is below what is compacted the watch ends, also if it would
-    /// miss nothing. Else it ends only if it would.
+    /// Whether the client chose `from`. If so, a compacted `from` always ends the watch. Otherwise the watch ends only
+    /// if it would miss an event.
     pub strict: bool,
-    /// With the record before each change.
+    /// Whether events include the previous record.
     pub previous: bool,
-    /// In the order of each group, without waiting for the others: there is no order between groups then, and
-    /// what happened at one revision in several groups doesn't come together.
+    /// Whether each group's events are delivered without waiting for other groups. Events are then unordered across
+    /// groups, and a revision that spans groups is split.
     pub by_group: bool,
 }
 
-/// The watches of one reader, which takes what they tell in turn.
+/// The watches of one consumer, multiplexed into one stream of updates.
 pub struct Watches {
     router: Router,
     messages: mpsc::UnboundedReceiver<WatchMessage>,
     senders: mpsc::UnboundedSender<WatchMessage>,
     open: HashMap<u64, Watch>,
-    /// Counts the watches.
+    /// The serial number of the last opened watch.
     serial: u64,
 }
 
-/// A watch that is open.
+/// An open watch.
 struct Watch {
     serial: u64,
     spec: WatchSpec,
     open: Open,
-    /// The last revision that was to be reached.
+    /// The revision of the last progress request.
     reach: Option<Revision>,
 }
 
-/// The parts of a watch.
+/// The sources of a watch.
 enum Open {
     GroupWatches(Vec<GroupWatch>),
-    /// The way to tell its merger what is to be reached; closed, it ends.
+    /// The channel for progress requests to the merger. Closing it stops the merger.
     Merged(mpsc::UnboundedSender<u64>),
 }
 
-/// The groups that have keys of a watch, with what it watches in each.
+/// The groups that hold keys of a watch, with the span to watch in each.
 struct Spans {
-    /// The version of the routing rules that say so.
+    /// The routing rules version used to compute the groups.
     rules: u64,
-    /// Whatever was written where only these rules put it lies above this revision.
+    /// Every write to a location that only these rules select is above this revision.
     since: u64,
     groups: Vec<(GroupId, Span)>,
 }
@@ -74,12 +74,12 @@ struct Spans {
 struct GroupWatch {
     follower: mpsc::UnboundedSender<Command>,
     id: GroupWatchId,
-    /// Of a range.
+    /// The watched vnodes, for a range.
     vnodes: VnodeSet,
 }
 
 impl Router {
-    /// No watches yet.
+    /// Creates an empty set of watches.
     pub fn watches(&self) -> Watches {
         let (senders, messages) = mpsc::unbounded_channel();
         Watches {
@@ -93,23 +93,23 @@ impl Router {
 }
 
 impl Watches {
-    /// The number of open watches.
+    /// Returns the number of open watches.
     pub fn len(&self) -> usize {
         self.open.len()
     }
 
-    /// Whether none is open.
+    /// Returns whether no watch is open.
     pub fn is_empty(&self) -> bool {
         self.open.is_empty()
     }
 
-    /// Whether one is open.
+    /// Returns whether the watch is open.
     pub fn is_open(&self, watch: u64) -> bool {
         self.open.contains_key(&watch)
     }
 
-    /// Opens a watch under a number of the reader's; the first revision that it tells of. One that is open
-    /// under that number is closed.
+    /// Opens a watch with an id chosen by the consumer, and returns its start revision. Closes any open watch with the
+    /// same id.
     pub async fn open(
         &mut self,
         watch: u64,
@@ -149,12 +149,13 @@ impl Watches {
         }
     }
 
-    /// Goes on with a watch some of whose keys have moved, by the newest map. `from`: the group watch that had them.
+    /// Resumes a watch with the latest map after some of its keys have moved. `from` is the group watch that covered
+    /// them.
     fn go_on(&mut self, watch: u64, from: GroupWatchId, resume: u64) -> Result<(), Error> {
         let Some(mut opened) = self.open.remove(&watch) else {
             return Ok(());
         };
-        // What is told so far misses nothing, wherever it began.
+        // The events delivered so far have no gap, so the start revision needs no strict check.
         let spec = WatchSpec {
             strict: false,
             ..opened.spec.clone()
@@ -162,16 +163,16 @@ impl Watches {
         let (name, after) = ((watch, opened.serial), resume.saturating_sub(1));
         let spans = self.spans(&spec)?;
         match &mut opened.open {
-            // One key is in one group: its watch begins anew below.
+            // Only for ranges: a single key is in one group, and its watch is restarted below.
             Open::GroupWatches(known) if spec.by_group && spec.end.is_some() => {
                 let place = known.iter().position(|known| known.id == from);
                 let moved = place.map(|place| known.swap_remove(place));
                 let moved = moved.map_or_else(VnodeSet::new, |moved| moved.vnodes);
                 let mut all = moved.clone();
                 known.iter().for_each(|known| all.union_with(&known.vnodes));
-                // The others go on with what they have.
+                // The other group watches keep their vnodes.
                 let again = spans.with(|vnodes| vnodes.intersection(&moved));
-                // Other routing rules may have put keys where there were none.
+                // New routing rules may place keys in vnodes that were not watched before.
                 let new = spans.with(|vnodes| vnodes.difference(&all));
                 for (spans, after) in [(again, after), (new, after.min(spans.since))] {
                     let more = self.group_watches(name, spans, &spec, after)?;
@@ -190,7 +191,7 @@ impl Watches {
         Ok(())
     }
 
-    /// The groups of a watch, with what it watches in each.
+    /// Returns the groups of a watch, with the span to watch in each.
     fn spans(&self, spec: &WatchSpec) -> Result<Spans, Error> {
         let table = self.router.table();
         let table = table.ok_or_else(|| Error::no_map(Outcome::Read))?;
@@ -236,7 +237,7 @@ impl Watches {
         Ok(Open::GroupWatches(group_watches))
     }
 
-    /// Adds a group watch to the follower of a group and lets it catch up.
+    /// Adds a group watch to the group's follower and starts its catch-up.
     fn group_watch(
         &self,
         (rules, group, span): (u64, GroupId, Span),
@@ -303,7 +304,7 @@ impl Watches {
         Ok(Open::Merged(wants))
     }
 
-    /// Closes a watch: nothing more of it comes. Whether it was open.
+    /// Closes a watch, so that no more of its updates are delivered. Returns whether it was open.
     pub fn close(&mut self, watch: u64) -> bool {
         let Some(Watch { open, .. }) = self.open.remove(&watch) else {
             return false;
@@ -311,14 +312,15 @@ impl Watches {
         self.router.shared.metrics.watches.decrement(1.0);
         if let Open::GroupWatches(group_watches) = open {
             for GroupWatch { follower, id, .. } in group_watches {
-                // If the follower has gone, so has the group watch.
+                // If the follower has exited, the group watch is already removed.
                 let _ = follower.send(Command::Remove(id));
             }
         }
         true
     }
 
-    /// Lets a watch tell when nothing at or below a revision follows, which must have been granted.
+    /// Requests a progress notification once no event at or below `revision` can follow. The revision must have been
+    /// granted.
     pub fn reach(&mut self, watch: u64, revision: Revision) {
         let Some(opened) = self.open.get_mut(&watch) else {
             return;
@@ -334,10 +336,10 @@ impl Watches {
         }
     }
 
-    /// The next that any of them tells. Can be cancelled without loss.
+    /// Returns the next update of any watch. This method is cancel safe.
     pub async fn next(&mut self) -> WatchMessage {
         loop {
-            // This holds a sender itself, so the channel is never closed.
+            // `self` holds a sender, so the channel is never closed.
             let Some(mut message) = self.messages.recv().await else {
                 return std::future::pending().await;
             };
@@ -370,7 +372,7 @@ impl Watches {
 }
 
 impl Spans {
-    /// Only some of the vnodes of a range.
+    /// Restricts the spans of a range to a subset of their vnodes.
     fn with(&self, some: impl Fn(&VnodeSet) -> VnodeSet) -> Spans {
         let groups = self.groups.iter().filter_map(|(group, span)| {
             let vnodes = VnodeSet::from_packed(&span.vnodes).unwrap_or_default();
@@ -389,7 +391,7 @@ impl Spans {
 }
 
 impl Watches {
-    /// The next that is there already.
+    /// Returns the next update if one is ready.
     pub fn try_next(&mut self) -> Option<WatchMessage> {
         futures::FutureExt::now_or_never(self.next())
     }

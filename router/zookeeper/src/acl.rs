@@ -1,4 +1,4 @@
-//! ACLs as clients have them, and who somebody is.
+//! ZooKeeper ACLs and client identities.
 
 use std::net::IpAddr;
 
@@ -9,24 +9,25 @@ use caucus_api::shard::{ZnodeAcl, ZnodeId};
 use caucus_api::znode::permission;
 use caucus_zookeeper::{Acl, Code};
 
-/// Of who has shown a user name and a password.
+/// The scheme of a client that authenticated with a user name and password.
 pub(super) const DIGEST: &str = "digest";
-/// Of who comes from somewhere.
+/// The scheme that identifies a client by its IP address.
 pub(super) const IP: &str = "ip";
 
-/// Of who may do everything.
+/// The scheme of the superuser, which bypasses ACLs.
 pub(super) const SUPER: &str = "super";
 
 pub(super) fn is_super(ids: &[ZnodeId]) -> bool {
     ids.iter().any(|id| id.scheme == SUPER)
 }
 
-/// What everybody may do everything with has none.
+/// Whether the ACL grants all permissions to everyone. Such an ACL is stored as empty.
 fn is_open(acl: &[ZnodeAcl]) -> bool {
     matches!(acl, [entry] if entry.permissions == permission::ALL && entry.scheme == "world")
 }
 
-/// An ACL as it is kept: `auth` stands for all that the client has shown to be.
+/// Validates an ACL and converts it to its stored form. The `auth` scheme expands to the client's authenticated
+/// identities.
 pub(super) fn stored(acl: &[Acl], ids: &[ZnodeId]) -> Result<Vec<ZnodeAcl>, Code> {
     let mut stored: Vec<ZnodeAcl> = Vec::with_capacity(acl.len());
     for entry in acl {
@@ -76,7 +77,7 @@ fn is_network(text: &str) -> bool {
     }
 }
 
-/// An ACL as clients see it; `hides`: they may not know the digests in it.
+/// Converts a stored ACL to the form that clients see. `hides` masks the password digests.
 pub(super) fn shown(acl: &[ZnodeAcl], hides: bool) -> Vec<Acl> {
     if acl.is_empty() {
         return vec![Acl {
@@ -100,7 +101,7 @@ pub(super) fn shown(acl: &[ZnodeAcl], hides: bool) -> Vec<Acl> {
     entries.collect()
 }
 
-/// Who has shown `user:password`.
+/// Returns the digest identity for the credentials `user:password`.
 pub(super) fn digested(proof: &str) -> String {
     let user = proof.split(':').next().unwrap_or_default();
     let digest = digest(&SHA1_FOR_LEGACY_USE_ONLY, proof.as_bytes());
@@ -120,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_is_the_one_that_clients_make() {
+    fn digest_matches_zookeepers() {
         // As `DigestAuthenticationProvider` prints it.
         assert_eq!(
             digested("super:secret"),
@@ -130,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acl_names_somebody_or_is_invalid() {
+    fn acl_entries_need_a_valid_identity() {
         let ids = [ZnodeId {
             scheme: DIGEST.to_owned(),
             id: "ann:x".to_owned(),

@@ -19,12 +19,12 @@ use tokio_util::sync::CancellationToken;
 use super::session::{MARGIN, Session};
 use super::tree::Tree;
 
-/// Between two rounds.
+/// The interval between background renewal rounds.
 const ROUND: Duration = Duration::from_secs(1);
-/// Sessions that are kept alive by one call.
+/// The maximum number of sessions renewed per request.
 const TOGETHER_MAX: usize = 5000;
 
-/// The sessions for which connections of this node speak.
+/// The sessions that are attached to this node's connections.
 #[derive(Default)]
 pub(super) struct Sessions {
     open: Mutex<HashMap<u64, Kept>>,
@@ -35,14 +35,14 @@ struct Kept {
     connection: u64,
     /// The time without a confirmed renewal after which an active connection is closed.
     unconfirmed_max: Duration,
-    /// A message has arrived since the last renewal.
+    /// Whether a message has arrived since the last renewal.
     heard: Arc<AtomicBool>,
-    /// When the last call began that found it alive.
+    /// The start time of the last successful renewal.
     confirmed: Instant,
     cut: CancellationToken,
 }
 
-/// A connection's part of it; the session is left when this is dropped.
+/// A connection's registration of its session. Dropping it unregisters the session.
 pub(super) struct Place {
     tree: Arc<Tree>,
     session: u64,
@@ -55,7 +55,7 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// Records a message of the client. Returns when the lease covers the message, or after a bounded delay.
+    /// Records a message from the client. Returns when the lease covers the message, or after a bounded delay.
     pub(super) async fn hear(&mut self) {
         let now = Instant::now();
         if now >= self.covered_until
@@ -70,7 +70,7 @@ impl Place {
             }
             return;
         }
-        // Also if the renewal fails: the background task retries, and further messages do not wait.
+        // Advance this even if the renewal fails: the background task retries, and further messages do not wait.
         self.covered_until = now + MARGIN;
         let (tree, session) = (self.tree.clone(), self.session);
         // A separate task completes the renewal even if the connection ends.
@@ -96,22 +96,23 @@ impl Drop for Place {
 
 impl Sessions {
     fn lock(&self) -> MutexGuard<'_, HashMap<u64, Kept>> {
-        self.open.lock().expect("no panic under this lock")
+        self.open.lock().expect("the mutex is not poisoned")
     }
 
-    /// When the last confirmed renewal of a session began.
+    /// Returns the start time of a session's last successful renewal.
     fn confirmed(&self, session: u64) -> Option<Instant> {
         self.lock().get(&session).map(|kept| kept.confirmed)
     }
 
-    /// Where the clients are whose sessions have a connection here.
+    /// Returns the client addresses of the sessions connected to this node.
     pub(super) fn addresses(&self) -> Vec<SocketAddr> {
         self.lock().values().map(|kept| kept.from).collect()
     }
 }
 
 impl Tree {
-    /// From now on a connection speaks for a session; `cut` ends it. Another one that did ends now.
+    /// Registers a connection as the owner of a session, and closes the session's previous connection. `cut` closes the
+    /// new connection.
     pub(super) fn keep(
         self: &Arc<Tree>,
         session: &Session,
@@ -141,7 +142,7 @@ impl Tree {
         }
     }
 
-    /// Runs until it is dropped.
+    /// Renews sessions periodically, until the future is dropped.
     pub(super) async fn keep_alive(&self) {
         let mut rounds = interval(ROUND);
         loop {
@@ -154,7 +155,7 @@ impl Tree {
         }
     }
 
-    /// The sessions with a message since their last renewal.
+    /// Returns the sessions with a message since their last renewal.
     fn due(&self) -> Vec<u64> {
         let open = self.sessions.lock();
         let due = open
@@ -163,7 +164,7 @@ impl Tree {
         due.map(|(id, _)| *id).collect()
     }
 
-    /// Renews leases; after a failure the next round tries again.
+    /// Renews leases. After a failure, the next round retries.
     async fn renew(&self, sessions: &[u64], now: Instant) {
         let frontend = self.frontend.as_system();
         let deadline = now + 2 * ROUND;
@@ -181,7 +182,7 @@ impl Tree {
         for (id, life) in found {
             match (open.get_mut(id), life) {
                 (Some(kept), Some(_)) => kept.confirmed = kept.confirmed.max(asked),
-                // Its client comes back, and hears that it is over.
+                // The session has expired. The client learns this when it reconnects.
                 (Some(kept), None) => kept.cut.cancel(),
                 (None, _) => {}
             }

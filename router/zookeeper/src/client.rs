@@ -1,4 +1,4 @@
-//! A client with its session: what it asks for is done here, run by run.
+//! Executes a session's requests, batch by batch.
 
 use std::sync::Arc;
 
@@ -21,40 +21,40 @@ use super::tree::Tree;
 use super::watches::{Kind, Reader, Told};
 use super::write::refusal;
 
-/// What a connection's requests need.
+/// The context for executing a connection's requests.
 #[derive(Clone)]
 pub(super) struct Client {
     pub(super) tree: Arc<Tree>,
-    /// That of the client as a user.
+    /// The frontend bound to the client's principal.
     pub(super) frontend: Frontend,
     pub(super) peer: Arc<Peer>,
     pub(super) session: Session,
-    /// Whom it has shown to be.
+    /// The client's authenticated identities.
     pub(super) ids: Vec<ZnodeId>,
-    /// Its watches.
+    /// The connection's handle for its watches.
     pub(super) reader: Reader,
 }
 
-/// An answer that waits to be written.
+/// A response that has yet to be written.
 pub(super) struct Reply {
     pub(super) xid: i32,
     pub(super) kind: i32,
-    /// The highest revision that it shows; 0: none.
+    /// The highest revision that the response reflects, or 0 for none.
     pub(super) shown: u64,
     pub(super) answer: Result<Answer, Code>,
-    /// A watch that stands as soon as it is written.
+    /// The watches that become active once the response is written.
     pub(super) set: Vec<(String, Kind)>,
 }
 
-/// What has come of a run.
+/// The result of a batch.
 #[derive(Default)]
 pub(super) struct Ran {
     pub(super) replies: Vec<Reply>,
-    /// Events that are told before the replies.
+    /// The events to send before the replies.
     pub(super) told: Vec<Told>,
-    /// Whom the client is from now on.
+    /// The client with its new identity, if the batch authenticated it.
     pub(super) client: Option<Box<Client>>,
-    /// The connection ends when this is told.
+    /// Whether to close the connection after writing the replies.
     pub(super) ends: bool,
 }
 
@@ -67,12 +67,12 @@ impl FromIterator<Reply> for Ran {
     }
 }
 
-/// What a read has found.
+/// The result of a read.
 pub(super) struct Found {
     pub(super) answer: Result<Answer, Code>,
-    /// As of when.
+    /// The revision at which the read was served.
     pub(super) at: u64,
-    /// The newest change that it shows.
+    /// The newest revision that the result reflects.
     pub(super) shown: u64,
     pub(super) set: Vec<(String, Kind)>,
 }
@@ -86,9 +86,10 @@ impl Client {
         self.tree.deadline(self.session.life)
     }
 
-    /// Does what is asked for; `seen`: the highest revision that the client knows of.
+    /// Executes a batch. `seen` is the highest revision that the client has seen.
     ///
-    /// Its answers may be told only when all has been told that happened before what they show.
+    /// Returns only after all watch events up to the revisions in the responses have been queued, because those events
+    /// must be sent first.
     pub(super) fn run(
         self: Arc<Client>,
         run: Run,
@@ -107,13 +108,15 @@ impl Client {
             let shown = ran.replies.iter().map(|reply| reply.shown).max();
             if let Some(shown) = shown.filter(|shown| *shown > 0 && self.reader.watches()) {
                 let reached = timeout_at(deadline, self.tree.lane.reach(shown)).await;
-                reached.map_err(|_| Failure::Cut("events are late".to_owned()))?;
+                reached
+                    .map_err(|_| Failure::Cut("timed out waiting for watch events".to_owned()))?;
             }
             Ok(ran)
         })
     }
 
-    /// Reads go side by side, and so may be served out of turn. Nobody is shown something older after something newer.
+    /// Executes reads concurrently. They may be served out of order, so a read that is older than an earlier response
+    /// is repeated.
     async fn read_all(
         &self,
         asked: Vec<Asked>,
@@ -178,7 +181,8 @@ impl Client {
                 }
             },
             Request::Close => {
-                // Its nodes go with it, whoever may write them otherwise.
+                // Revoke as the system, so that the ephemeral znodes are deleted regardless of the client's
+                // permissions.
                 let frontend = self.tree.frontend.as_system();
                 match frontend.revoke(self.session.id, deadline).await {
                     Ok(()) | Err(LeaseError::NotFound) => {}
@@ -221,7 +225,7 @@ impl Client {
             _ => return Ok(Err(Code::BadArguments)),
         };
         self.tree.lane.stand(deadline).await?;
-        // What has happened before this was asked isn't told.
+        // Changes from before this request do not trigger the watch.
         let now = self.frontend.granted(deadline).await?;
         self.tree
             .lane
@@ -245,7 +249,7 @@ impl Client {
         }
     }
 
-    /// The same client when it has shown who it is; `None`: it hasn't.
+    /// Returns the client with the identity from an `auth` request, or `None` if authentication fails.
     async fn identify(&self, auth: &Auth) -> Option<Client> {
         let mut client = self.clone();
         if auth.scheme == IP {
@@ -269,7 +273,7 @@ impl Client {
             add(SUPER, String::new());
         }
         add(DIGEST, id);
-        // Where rights are checked it may be one of the users as well.
+        // With authentication enabled, the credentials may also identify a Caucus user.
         if self.frontend.is_guarded() {
             let basic = format!("Basic {}", BASE64_STANDARD.encode(proof));
             let mut headers = HeaderMap::new();

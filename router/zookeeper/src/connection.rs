@@ -1,4 +1,4 @@
-//! One connection: reads what its client asks for, and writes answers and events in their order.
+//! Serves one connection: reads requests, and writes responses and events in order.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -27,9 +27,9 @@ use super::tree::Tree;
 use super::watches::{Reader, Told};
 use super::wire::Wire;
 
-/// Requests that wait; the rest isn't read as long as there are so many.
+/// The maximum number of queued requests. Reading pauses at this limit.
 const WAITING_MAX: usize = 1000;
-/// Events that wait to be written: a client that takes nothing is left.
+/// The maximum number of queued events. A client that exceeds it is disconnected.
 const EVENTS_MAX: usize = 10_000;
 
 /// A connection with a session.
@@ -38,13 +38,13 @@ struct Talk {
     queue: VecDeque<Asked>,
     client: Arc<Client>,
     place: Place,
-    /// Requests without an answer.
+    /// The number of outstanding requests.
     waiting: usize,
-    /// The highest revision that the client knows of.
+    /// The highest revision that the client has seen.
     seen: u64,
     told: mpsc::Receiver<Told>,
     run: Option<BoxFuture<'static, Result<Ran, Failure>>>,
-    /// When that began.
+    /// The start time of the current batch.
     begun: Instant,
 }
 
@@ -55,7 +55,7 @@ enum Turn {
     Silent,
 }
 
-/// Speaks with a client until one of them has had enough, or `cut` says so.
+/// Serves a client until either side closes the connection or `cut` is cancelled.
 pub(super) async fn talk(
     stream: Stream,
     peer: Peer,
@@ -78,7 +78,7 @@ pub(super) async fn talk(
         Ok(Ok(Some(greeted))) => greeted,
         Ok(Ok(None)) | Err(_) => return,
         Ok(Err(failure)) => {
-            tracing::warn!(%from, ?failure, "a client of ZooKeeper's protocol gets no session");
+            tracing::warn!(%from, ?failure, "ZooKeeper session handshake failed");
             return;
         }
     };
@@ -109,11 +109,11 @@ pub(super) async fn talk(
     let ended = tokio::select! {
         ended = talk.go_on() => ended,
         () = cut.cancelled() => Err(Failure::Cut(
-            "the node stops, its session is over or elsewhere, or it is behind".to_owned()
+            "the node is shutting down, the session expired or moved, or the client is lagging".to_owned()
         )),
     };
     if let Err(failure) = ended {
-        tracing::debug!(%from, ?failure, "a connection of ZooKeeper's protocol is closed");
+        tracing::debug!(%from, ?failure, "ZooKeeper connection closed");
     }
     tree.lane.leave(number);
     tree.meters.gave_up(talk.waiting);
@@ -129,7 +129,7 @@ impl Talk {
             if !self.take_requests()? {
                 return self.flush(life).await;
             }
-            // Flush before waiting: the output holds the results of the last turn and the ping responses.
+            // Flush before waiting: the output holds the results of the last iteration and the ping responses.
             self.flush(life).await?;
             if self.run.is_none()
                 && let Some(run) = pipeline::next(&mut self.queue)
@@ -141,7 +141,7 @@ impl Talk {
                 self.run = Some(self.client.clone().run(run, self.seen));
                 self.begun = Instant::now();
             }
-            // What is ready is sent together.
+            // Everything that is ready is sent in one write.
             let has_room = self.queue.len() < WAITING_MAX;
             let turn = tokio::select! {
                 biased;
@@ -166,24 +166,29 @@ impl Talk {
                     self.place.hear().await;
                 }
                 Turn::Silent if heard.elapsed() >= life => {
-                    return Err(Failure::Cut("the client is silent".to_owned()));
+                    return Err(Failure::Cut(
+                        "no message from the client within the session timeout".to_owned(),
+                    ));
                 }
                 Turn::Silent => silence.as_mut().reset(heard + life),
             }
         }
     }
 
-    /// A client that takes nothing for as long as its session lives is left.
+    /// Flushes the output. A client that reads nothing for a whole session timeout is disconnected.
     async fn flush(&mut self, life: Duration) -> Result<(), Failure> {
         match timeout(life, self.wire.flush()).await {
             Ok(flushed) => flushed.map_err(gone),
-            Err(_) => Err(Failure::Cut("the client takes no answers".to_owned())),
+            Err(_) => Err(Failure::Cut(
+                "the client is not reading responses".to_owned(),
+            )),
         }
     }
 
-    /// Takes what has arrived; `false`: nothing more can be understood, and the client is told.
+    /// Parses and queues the received requests. Returns `false` after rejecting an unknown operation, which ends the
+    /// connection.
     fn take_requests(&mut self) -> Result<bool, Failure> {
-        let malformed = |Malformed| Failure::Cut("a malformed message".to_owned());
+        let malformed = |Malformed| Failure::Cut("malformed message".to_owned());
         while self.queue.len() < WAITING_MAX
             && let Some(message) = self.wire.take().map_err(malformed)?
         {
@@ -191,7 +196,7 @@ impl Talk {
             let xid = i32::read(&mut input).map_err(malformed)?;
             let kind = i32::read(&mut input).map_err(malformed)?;
             match Request::read_any(kind, &mut input).map_err(malformed)? {
-                // At once, so that a slow request doesn't cost the session.
+                // Respond to pings immediately, so that a slow request does not cost the client its session.
                 Some(Request::Ping) => self.write(xid::PING, Code::Ok, None),
                 Some(request) => {
                     self.client.tree.meters.asked();
@@ -221,7 +226,8 @@ impl Talk {
         });
     }
 
-    /// Writes answers, each behind all events up to what it shows; `false`: nothing may follow.
+    /// Writes a batch's responses, each after all events up to its revision. Returns `false` if the connection must
+    /// close.
     fn write_all(&mut self, ran: Ran) -> bool {
         let took = self.begun.elapsed();
         while let Ok(told) = self.told.try_recv() {

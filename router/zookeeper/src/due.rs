@@ -1,4 +1,5 @@
-//! Removes containers whose children have gone, and nodes whose time is over. Each node looks; what another one has removed is gone.
+//! Deletes containers whose last child was deleted, and expired TTL znodes. Every node runs this sweep, and a znode
+//! that another node has already deleted is skipped.
 
 use std::time::Duration;
 
@@ -15,20 +16,23 @@ use tokio::time::{Instant, sleep};
 use super::failure::Failure;
 use super::tree::{Tree, write};
 
-/// Between two looks.
+/// The interval between sweeps.
 const EVERY: Duration = Duration::from_secs(60);
-/// Nodes that are looked at together.
+/// The maximum number of znodes checked per page.
 const TOGETHER_MAX: usize = 500;
 
-/// Nodes that are read at the same time.
+/// The maximum number of concurrent znode reads.
 const LOOKS_MAX: usize = 32;
 
-/// Runs until it is dropped.
+/// Sweeps periodically, until the future is dropped.
 pub(super) async fn remove_all(tree: &Tree) {
     loop {
         sleep(EVERY).await;
         if let Err(failure) = look(tree).await {
-            tracing::debug!(?failure, "nodes that are due stay for now");
+            tracing::debug!(
+                ?failure,
+                "failed to delete expired znodes; retrying at the next sweep"
+            );
         }
     }
 }
@@ -68,7 +72,8 @@ async fn look(tree: &Tree) -> Result<(), Failure> {
     }
 }
 
-/// The path of a node, if that may go as it is now; that is asked again where it is removed.
+/// Returns the path if the znode is currently eligible for deletion. The state machine checks again when it applies the
+/// deletion.
 fn if_due(
     tree: &Tree,
     path: Bytes,

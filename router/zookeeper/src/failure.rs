@@ -1,15 +1,15 @@
-//! Why something isn't done: with a word that clients know, or by the end of the connection.
+//! Request failures, which are reported either with an error code or by closing the connection.
 
 use caucus_api::ZnodeRefusal;
 use caucus_router::{Error, LeaseError, Reason};
 use caucus_zookeeper::Code;
 
-/// A reason to do nothing, or not to know.
+/// The reason why a request failed or has an unknown outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// The client is told.
+    /// The client receives this error code.
     Told(Code),
-    /// The connection ends without an answer. The client comes back, and finds out what became of what it had asked for.
+    /// The connection is closed without a response. The client reconnects and determines the request's outcome itself.
     Cut(String),
 }
 
@@ -42,14 +42,14 @@ impl From<LeaseError> for Failure {
     }
 }
 
-/// The word for what a group has refused.
+/// Converts a group's rejection to a ZooKeeper error.
 pub(super) fn refused(refusal: ZnodeRefusal) -> Failure {
     Failure::Told(match refusal {
         ZnodeRefusal::None => Code::Ok,
         ZnodeRefusal::Expired => Code::SessionExpired,
-        // Nobody reads the answer any more: the client has another connection.
+        // The client has moved to another connection and will not read the response.
         ZnodeRefusal::Moved => {
-            return Failure::Cut("the session has another connection".to_owned());
+            return Failure::Cut("the session moved to another connection".to_owned());
         }
         ZnodeRefusal::NoNode => Code::NoNode,
         ZnodeRefusal::NoRight => Code::NoAuth,

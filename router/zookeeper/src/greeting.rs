@@ -1,4 +1,4 @@
-//! The first message of a connection: a word from those who look after servers, or the wish for a session.
+//! Handles the first message of a connection: a four-letter command or a session handshake.
 
 use std::io;
 use std::time::Duration;
@@ -21,7 +21,8 @@ pub(super) fn gone(error: io::Error) -> Failure {
     Failure::Cut(error.to_string())
 }
 
-/// Answers it; the session, if there is one from then on, and the highest revision that the client knows of.
+/// Handles the first message. If a session is established, returns it with the highest revision that the client has
+/// seen.
 pub(super) async fn greet(wire: &mut Wire, tree: &Tree) -> Result<Option<(Session, u64)>, Failure> {
     let greeting = loop {
         if let Some(word) = wire.arrived.get(..4)
@@ -44,7 +45,7 @@ pub(super) async fn greet(wire: &mut Wire, tree: &Tree) -> Result<Option<(Sessio
     let mut input = Input::new(greeting);
     let asked = ConnectRequest::read(&mut input);
     let asked = asked.map_err(|Malformed| Code::MarshallingError)?;
-    // Those of before 3.4 neither say it nor want to hear it.
+    // Clients before 3.4 neither send nor expect the read-only flag.
     let tells_read_only = !input.is_empty();
     let seen = asked.last_zxid.max(0).cast_unsigned();
     let session = session(&asked, tree).await?;
@@ -76,7 +77,7 @@ pub(super) async fn greet(wire: &mut Wire, tree: &Tree) -> Result<Option<(Sessio
     Ok(session.map(|session| (session, seen)))
 }
 
-/// The session that is asked for; `None`: it is over.
+/// Opens or resumes the requested session. Returns `None` if it has expired.
 async fn session(asked: &ConnectRequest, tree: &Tree) -> Result<Option<Session>, Failure> {
     let life = tree.life(asked.timeout_ms);
     let deadline = tree.deadline(life.min(SESSION_WAIT_MAX));
@@ -90,8 +91,8 @@ async fn session(asked: &ConnectRequest, tree: &Tree) -> Result<Option<Session>,
     }
 }
 
-/// Refuses who has seen revisions that there never were: it comes from another cluster. Whoever comes with a session that is over
-/// hears that instead, or it would try for ever.
+/// Rejects a client that has seen a revision that this cluster never granted, because it comes from another cluster. An
+/// expired session is reported instead of this error, or the client would retry forever.
 async fn is_known(seen: u64, tree: &Tree) -> Result<(), Failure> {
     if seen <= tree.frontend.highest().0 {
         return Ok(());
@@ -101,7 +102,8 @@ async fn is_known(seen: u64, tree: &Tree) -> Result<(), Failure> {
     match seen <= newest {
         true => Ok(()),
         false => Err(Failure::Cut(format!(
-            "it has seen revision {seen}, and there is none above {newest}: it comes from another cluster"
+            "the client has seen revision {seen}, but the latest is {newest}: it was connected to \
+             another cluster"
         ))),
     }
 }

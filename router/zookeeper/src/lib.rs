@@ -1,17 +1,18 @@
-//! ZooKeeper's protocol: its clients have a tree of nodes, which are keys like others (`caucus_api::znode`).
+//! The ZooKeeper protocol server. Clients see a tree of znodes, which are stored as ordinary keys
+//! (`caucus_api::znode`).
 //!
 //! ```text
-//!  connection ─▶ pipeline: runs of requests ─▶ read  ─▶ Get, List                 one linearizable read for each
-//!       ▲                                   ╰▶ write ─▶ Znodes, many in one entry  rules are asked where they are executed
+//!  connection ─▶ pipeline: request batches ─▶ read  ─▶ Get, List                  one linearizable read each
+//!       ▲                                  ╰▶ write ─▶ Znodes, many in one entry  validated when applied
 //!       ╰── events ◀─ watches: one watch of the whole tree for all clients of a node
 //!
-//!  sessions are leases; `alive` keeps those alive that this node heard from
+//!  sessions are leases, which the node renews for its active clients
 //! ```
 //!
-//! A connection that can't go on is closed, and says nothing: its client comes back, to this node or another one, and goes on
-//! with the session. That is so whenever it isn't known what became of a write.
+//! A connection that cannot continue is closed without a response. The client reconnects, to this node or another, and
+//! resumes its session. This happens whenever the outcome of a write is unknown.
 //!
-//! Deliberately absent: reads that may be old. What a client reads here is what there is.
+//! There are no stale reads: every read is linearizable.
 
 mod acl;
 mod alive;

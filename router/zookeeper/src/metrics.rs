@@ -1,4 +1,4 @@
-//! Metrics of ZooKeeper's protocol.
+//! The metrics of the ZooKeeper protocol server.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,25 +8,25 @@ use caucus_zookeeper::Code;
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
 caucus_metrics::table! {
-    /// Open connections of ZooKeeper's clients
+    /// Open ZooKeeper client connections
     pub(crate) CONNECTIONS = describe_gauge "caucus_zookeeper_connections" in Count;
-    /// Requests of ZooKeeper's clients answered, by operation and result
+    /// Completed ZooKeeper requests, by operation and result
     pub(crate) REQUESTS_TOTAL = describe_counter "caucus_zookeeper_requests_total" in Count by "operation" "result";
-    /// Requests and session handshakes of ZooKeeper's clients that failed because the store was unavailable, overloaded or full
+    /// ZooKeeper requests and session handshakes that failed because the store was unavailable, overloaded or full
     pub(crate) SERVER_ERRORS_TOTAL = describe_counter "caucus_zookeeper_server_errors_total" in Count;
-    /// Time from when a request's turn comes to its answer
+    /// Latency of ZooKeeper requests, from the start of execution to the response
     pub(crate) REQUEST_DURATION_SECONDS = describe_histogram "caucus_zookeeper_request_duration_seconds" in Seconds by "operation";
-    /// Watches that ZooKeeper's clients have here
+    /// ZooKeeper watches registered on this node
     pub(crate) WATCHES = describe_gauge "caucus_zookeeper_watches" in Count;
-    /// Events told to ZooKeeper's clients
+    /// Watch events sent to ZooKeeper clients
     pub(crate) EVENTS_TOTAL = describe_counter "caucus_zookeeper_events_total" in Count;
 }
 
-/// Numbers of operations go from -11 to 107.
+/// Operation codes range from -11 to 107.
 const LOWEST: i32 = -11;
 const OPERATIONS: usize = 120;
 
-/// Since the node was started, for those who ask with four letters.
+/// The totals since the node started, for the four-letter commands.
 #[derive(Default)]
 struct Totals {
     asked: AtomicU64,
@@ -36,7 +36,7 @@ struct Totals {
     longest_us: AtomicU64,
 }
 
-/// What four letters are answered with.
+/// The statistics that the four-letter commands report.
 pub(super) struct Summary {
     pub(super) asked: u64,
     pub(super) answered: u64,
@@ -45,7 +45,7 @@ pub(super) struct Summary {
     pub(super) longest_ms: u64,
 }
 
-/// Handles that are looked up once.
+/// The metric handles, each resolved once.
 pub(super) struct Meters {
     totals: Totals,
     pub(super) connections: Gauge,
@@ -80,7 +80,7 @@ impl Meters {
         self.totals.waiting.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts requests whose connection has ended first.
+    /// Removes the outstanding requests of a closed connection from the count.
     pub(super) fn gave_up(&self, count: usize) {
         let waiting = &self.totals.waiting;
         waiting.fetch_sub(count as u64, Ordering::Relaxed);
@@ -98,7 +98,7 @@ impl Meters {
         }
     }
 
-    /// Counts a request that was answered.
+    /// Counts a completed request.
     pub(super) fn answered(&self, kind: i32, code: Code, took: Duration) {
         let took_us = took.as_micros() as u64;
         self.totals.answered.fetch_add(1, Ordering::Relaxed);
@@ -123,7 +123,7 @@ impl Meters {
     }
 }
 
-/// As ZooKeeper calls it.
+/// Returns ZooKeeper's name for an operation code.
 fn name(kind: i32) -> &'static str {
     const NAMES: [(i32, &str); 24] = [
         (1, "create"),

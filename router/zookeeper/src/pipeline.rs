@@ -1,29 +1,29 @@
-//! What a client has asked for, in its order: what can be done together is.
+//! Groups a client's pipelined requests into batches, preserving their order.
 
 use std::collections::VecDeque;
 
 use caucus_zookeeper::Request;
 
-/// Requests that are done together at most.
+/// The maximum number of requests per batch.
 const TOGETHER_MAX: usize = 256;
-/// Bytes of data that are written together, after the first request.
+/// The maximum data size of a batch of writes. The first request may exceed it.
 const TOGETHER_BYTES: usize = 512 << 10;
 
-/// A request with the number that its answer needs.
+/// A request with the xid for its response.
 #[derive(Debug, PartialEq)]
 pub(super) struct Asked {
     pub(super) xid: i32,
     pub(super) request: Request,
 }
 
-/// Requests that can be done now, and those after them only when these are answered.
+/// A batch of requests. The next batch starts only after this one has completed.
 #[derive(Debug, PartialEq)]
 pub(super) enum Run {
-    /// All at the same time.
+    /// Reads, which execute concurrently.
     Reads(Vec<Asked>),
-    /// One after the other, in one entry of a log.
+    /// Writes, which execute in order in one log entry.
     Writes(Vec<Asked>),
-    /// By itself.
+    /// A request that executes alone.
     Alone(Asked),
 }
 
@@ -79,7 +79,7 @@ fn bytes(request: &Request) -> usize {
     data.as_ref().map_or(0, |data| data.len())
 }
 
-/// Takes what comes next.
+/// Removes the next batch from the queue.
 pub(super) fn next(queue: &mut VecDeque<Asked>) -> Option<Run> {
     let first = queue.pop_front()?;
     let kind_of_all = kind(&first.request);
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_alike_is_done_together_and_the_rest_waits() {
+    fn consecutive_requests_of_one_kind_are_batched() {
         let get = || Request::GetData(Read::default());
         let set = |size| {
             Request::SetData(SetData {

@@ -1,4 +1,4 @@
-//! Reads. What they show of a node and its children is of one moment.
+//! Read operations. A znode and its children are always read at one revision.
 
 use bytes::Bytes;
 use caucus_api::range::prefix_end;
@@ -16,10 +16,10 @@ use super::failure::Failure;
 use super::stat::stat;
 use super::watches::Kind;
 
-/// Children that are listed at a time.
+/// The number of children listed per page.
 const PAGE: usize = 10_000;
 
-/// A node as it was read.
+/// A znode as it was read.
 struct Node {
     record: Record,
     znode: Znode,
@@ -33,7 +33,7 @@ impl Node {
     }
 }
 
-/// What a request reads, and the watch that it wants.
+/// Returns the path and kind of the watch that a request sets, if any.
 fn watched(request: &Request) -> Option<(&str, Kind)> {
     let (read, kind) = match request {
         Request::Exists(read) | Request::GetData(read) => (read, Kind::Data),
@@ -44,7 +44,7 @@ fn watched(request: &Request) -> Option<(&str, Kind)> {
 }
 
 impl Client {
-    /// Reads, with the watch that is wanted: it is there before anything is read.
+    /// Executes a read. A requested watch is registered before the read starts.
     pub(super) async fn read(
         &self,
         request: &Request,
@@ -68,7 +68,7 @@ impl Client {
         Ok(found)
     }
 
-    /// Reads. What a client may not see is an answer.
+    /// Executes a read without setting a watch. An error code, such as a permission failure, is part of the result.
     pub(super) fn look<'a>(
         &'a self,
         request: &'a Request,
@@ -137,7 +137,7 @@ impl Client {
                 let count = self.count_below(path, deadline).await?;
                 Ok(Answer::Number(count))
             }
-            // All that happened before it is told before its answer.
+            // All earlier events are sent before the response to `sync`.
             Request::Sync(_) => {
                 *shown = node.at;
                 Ok(Answer::Path(path.clone()))
@@ -166,7 +166,7 @@ impl Client {
         Ok(Answer::Multi(done.collect()))
     }
 
-    /// What a client hears of a node that was read.
+    /// Builds the response for a znode that was read, after checking its ACL.
     fn shown(&self, request: &Request, node: &Node) -> Result<Answer, Code> {
         if let Request::GetAcl(_) = request {
             self.may(&node.znode, permission::READ | permission::ADMIN)?;
@@ -208,7 +208,7 @@ impl Client {
         let (read, beside) = read.await?;
         *at = read.revision.0;
         let Some((znode, record)) = parted(read.record) else {
-            // Of what isn't there nobody knows since when.
+            // The time of the deletion is unknown, so the absence reflects the read's revision.
             *shown = read.revision.0;
             return Err(Code::NoNode.into());
         };
@@ -222,7 +222,7 @@ impl Client {
         })
     }
 
-    /// The names of a node's children, and what is known of it.
+    /// Returns the names of a znode's children and its stat.
     async fn children(
         &self,
         path: &str,
@@ -259,7 +259,7 @@ impl Client {
         let mut names = Vec::new();
         let mut directory = None;
         collect(items, &prefix, &mut names, &mut directory);
-        // The rest as it was when the first page was read.
+        // Read the remaining pages at the first page's revision.
         listing.revision = Some(revision);
         listing.beside = Bytes::new();
         while let Some(start) = next {
@@ -298,7 +298,7 @@ impl Client {
                 let record = item.record.as_ref();
                 record.is_some_and(|record| record.znode.is_some())
             });
-            // The first node has a key among those below it.
+            // The root znode's key lies within its own subtree, so exclude it.
             let nodes = nodes.filter(|item| item.key != znode::key(&self.tree.root, b"/"));
             count += nodes.count();
             match page.next {
@@ -309,7 +309,7 @@ impl Client {
     }
 }
 
-/// The path of a node, if one can have it. ZooKeeper finds the first one without a name, too.
+/// Returns the path if a znode can have it. As in ZooKeeper, the empty path means the root.
 fn named(path: &str) -> Result<&str, Code> {
     match path {
         "" | "/" => Ok("/"),
@@ -329,12 +329,12 @@ fn parted(record: Option<Record>) -> Option<(Znode, Record)> {
     Some((*record.znode.take()?, record))
 }
 
-/// Paths come from clients as text.
+/// Converts a path to text. Clients send paths as UTF-8.
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Takes the names from a listing; the first key is that of the directory itself.
+/// Collects child names from a listing. The first key is the directory's own record.
 fn collect(
     items: Vec<Item>,
     prefix: &Bytes,
@@ -348,7 +348,7 @@ fn collect(
             continue;
         }
         let name = item.key.slice(prefix.len()..);
-        // A node with children is there twice, and what is behind a zero is no node.
+        // A child that has children appears twice, and a name that starts with a zero byte is internal.
         let name = match name.strip_suffix(b"/") {
             Some(name) => Bytes::copy_from_slice(name),
             None => name,

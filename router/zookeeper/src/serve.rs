@@ -12,27 +12,28 @@ use tokio_util::sync::CancellationToken;
 use super::tree::Tree;
 use super::{connection, due};
 
-/// A client that hasn't said who it is by then is left.
+/// A client that has not completed the handshake within this time is disconnected.
 pub const GREETING_MAX: Duration = Duration::from_secs(10);
 
-/// Settings of the port.
+/// The settings of the ZooKeeper listener.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The name of the tree that clients see: `/@zk/NAME/` is what its keys begin with.
+    /// The name of the tree that clients see. Its keys have the prefix `/@zk/NAME/`.
     pub tree: String,
-    /// The shortest life of a session without a sign of life; clients that ask for less get this.
+    /// The minimum session timeout. Lower requested timeouts are raised to it.
     pub session_timeout_min: Duration,
-    /// The longest.
+    /// The maximum session timeout.
     pub session_timeout_max: Duration,
-    /// More connections than this wait to be accepted.
+    /// The maximum number of connections. Further connections wait to be accepted.
     pub connections_max: usize,
-    /// The longest message of a client, in bytes.
+    /// The maximum size of a client message, in bytes.
     pub frame_bytes_max: usize,
-    /// Who may do everything whatever ACLs say: `user:` and the digest of user and password. Empty: nobody.
+    /// The superuser, which bypasses ACLs: `user:` followed by the digest of the user name and password. Empty for
+    /// none.
     pub super_digest: String,
-    /// Plain, or through TLS.
+    /// The acceptor for plaintext or TLS connections.
     pub door: Door,
-    /// The number of this node.
+    /// The id of this node.
     pub node: u32,
 }
 

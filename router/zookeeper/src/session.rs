@@ -1,4 +1,4 @@
-//! Sessions: leases for which a connection speaks.
+//! Sessions: leases that are attached to a connection.
 
 use std::time::Duration;
 
@@ -17,24 +17,24 @@ const SECRET_BYTES: usize = 16;
 /// A session's lease outlasts the session timeout by this much, so one renewal covers all messages within the margin.
 pub(super) const MARGIN: Duration = Duration::from_secs(2);
 
-/// A session, and the connection that speaks for it.
+/// A session, as attached to one connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Session {
-    /// A lease.
+    /// The session id, which is the lease id.
     pub(super) id: u64,
-    /// The revision since when this connection speaks for it.
+    /// The revision at which this connection attached to the session.
     pub(super) attach: u64,
     /// The negotiated session timeout.
     pub(super) life: Duration,
     /// The TTL of the lease: the timeout plus [`MARGIN`], or only the timeout if an earlier release created the session.
     pub(super) ttl: Duration,
-    /// When the request began that granted or renewed the lease for this connection.
+    /// The start time of the request that granted or renewed the lease for this connection.
     pub(super) renewed: Instant,
     pub(super) secret: Bytes,
 }
 
 impl Tree {
-    /// A life as leases have it, within the bounds.
+    /// Negotiates the session timeout: clamps it to the configured bounds and rounds it up to whole seconds.
     pub(super) fn life(&self, asked_ms: i32) -> Duration {
         let asked = Duration::from_millis(u64::try_from(asked_ms).unwrap_or(0));
         let (least, most) = (
@@ -45,12 +45,12 @@ impl Tree {
         Duration::from_secs(life.as_millis().div_ceil(1000).max(1) as u64)
     }
 
-    /// A new session. It gives no right to anything: a client shows who it is only when it has one.
+    /// Opens a new session. A session grants no permissions, and a client authenticates only after it has one.
     pub(super) async fn open(&self, life: Duration, deadline: Instant) -> Result<Session, Failure> {
         let frontend = self.frontend.as_system();
         let mut secret = [0; SECRET_BYTES];
         aws_lc_rs::rand::fill(&mut secret)
-            .map_err(|_| Failure::Cut("there are no random numbers".to_owned()))?;
+            .map_err(|_| Failure::Cut("failed to generate a session password".to_owned()))?;
         let secret = Bytes::copy_from_slice(&secret);
         loop {
             let id = frontend.draw_beside(&self.root, None, deadline).await?;
@@ -73,14 +73,18 @@ impl Tree {
                         secret,
                     });
                 }
-                // Drawn by chance; once more.
+                // The random id collided, so retry.
                 Some(ProblemKind::LeaseExists) => {}
-                Some(problem) => return Err(Failure::Cut(format!("no session: {problem:?}"))),
+                Some(problem) => {
+                    return Err(Failure::Cut(format!(
+                        "failed to open a session: {problem:?}"
+                    )));
+                }
             }
         }
     }
 
-    /// Lets another connection speak for a session; `None`: it is over, or isn't the client's.
+    /// Attaches a session to a new connection. Returns `None` if the session has expired or the password is wrong.
     pub(super) async fn attach(
         &self,
         id: u64,
@@ -113,12 +117,14 @@ impl Tree {
                 }
             }
             Some(ProblemKind::LeaseNotFound) => Ok(None),
-            Some(problem) => Err(Failure::Cut(format!("no session: {problem:?}"))),
+            Some(problem) => Err(Failure::Cut(format!(
+                "failed to resume the session: {problem:?}"
+            ))),
         }
     }
 }
 
-/// The timeout of a resumed session. A lease keeps its TTL, so a client cannot negotiate another timeout.
+/// Returns the timeout of a resumed session. A lease keeps its TTL, so a client cannot negotiate another timeout.
 fn resumed_timeout(requested: Duration, ttl: Duration) -> Duration {
     // Earlier releases granted the lease without a margin.
     if requested == ttl || ttl <= MARGIN {

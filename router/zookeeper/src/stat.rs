@@ -1,9 +1,9 @@
-//! What clients hear of a node.
+//! Builds the `Stat` of a znode.
 
 use caucus_api::shard::{Directory, Record, Znode};
 use caucus_zookeeper::Stat;
 
-/// The state of a node; `directory`: what is known of its children.
+/// Returns a znode's stat. `directory` is the metadata of its children.
 pub(super) fn stat(record: &Record, znode: &Znode, directory: Option<&Directory>) -> Stat {
     let children = directory.map_or(0, |directory| directory.children.cast_signed());
     let created = directory.map_or(0, |directory| directory.created.cast_signed());
@@ -14,7 +14,7 @@ pub(super) fn stat(record: &Record, znode: &Znode, directory: Option<&Directory>
         ctime: signed(znode.created_ms),
         mtime: signed(znode.modified_ms),
         version: znode.version,
-        // They count who came, and tell who came and went.
+        // The store counts child creations, whereas `cversion` counts creations and deletions.
         cversion: created.wrapping_mul(2).wrapping_sub(children),
         aversion: znode.acl_version,
         ephemeral_owner: signed(record.lease),

@@ -1,4 +1,4 @@
-//! What all connections of a node share.
+//! The state that all connections of a node share.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,12 +19,12 @@ use super::metrics::Meters;
 use super::serve::Options;
 use super::watches::Lane;
 
-/// A tree of nodes, as this node serves it.
+/// A znode tree, as served by this node.
 pub(super) struct Tree {
-    /// That of the node itself.
+    /// The node's own frontend, which is not bound to a client.
     pub(super) frontend: Frontend,
     pub(super) options: Options,
-    /// What all its keys begin with.
+    /// The prefix of all keys of the tree.
     pub(super) root: Bytes,
     pub(super) sessions: Sessions,
     pub(super) lane: Arc<Lane>,
@@ -46,7 +46,7 @@ impl Tree {
         }
     }
 
-    /// The number of a new connection.
+    /// Allocates the number of a new connection.
     pub(super) fn count(&self) -> u64 {
         self.connections.fetch_add(1, Ordering::Relaxed)
     }
@@ -55,12 +55,13 @@ impl Tree {
         (self.frontend.options().unix_ms)()
     }
 
-    /// Until when something is tried that a session of this life waits for.
+    /// Returns the deadline for an operation of a session with the timeout `life`.
     pub(super) fn deadline(&self, life: Duration) -> Instant {
         Instant::now() + life.min(self.frontend.options().timeout_max)
     }
 
-    /// Makes the first nodes, unless they are there. Somebody may have deleted the whole tree since the last client came.
+    /// Creates the built-in znodes if they are missing. The whole tree may have been deleted since the last client
+    /// connected.
     pub(super) async fn found(&self, deadline: Instant) -> Result<(), Failure> {
         let map = self.frontend.map();
         if map.is_none_or(|map| map.under_way().level < LEVEL) {
@@ -83,14 +84,14 @@ impl Tree {
             Some(ZnodeRefusal::Occupied) => {
                 let root = String::from_utf8_lossy(&self.root);
                 Err(Failure::Cut(format!(
-                    "there are keys below {root} that are no nodes of ZooKeeper's clients"
+                    "the prefix {root} contains keys that are not znodes"
                 )))
             }
             refusal => Err(refused(refusal.unwrap_or(ZnodeRefusal::Invalid))),
         }
     }
 
-    /// Steps of nobody's session.
+    /// Wraps steps in a superuser operation without a session.
     pub(super) fn asked(&self, steps: Vec<ZnodeStep>) -> Znodes {
         Znodes {
             root: self.root.clone(),
@@ -102,7 +103,7 @@ impl Tree {
     }
 }
 
-/// Does each of some units, in their order, at one revision.
+/// Executes the units in order, at one revision.
 pub(super) async fn write(
     frontend: &Frontend,
     units: Vec<Znodes>,
@@ -118,7 +119,7 @@ pub(super) async fn write(
     }
     let done = frontend.txn(txn.build(), None, deadline).await?.done;
     if let Some(problem) = &done.problem {
-        let why = format!("it cannot be done: {:?}", problem.kind());
+        let why = format!("the transaction failed: {:?}", problem.kind());
         return Err(match problem.kind() {
             ProblemKind::TooManyBytes => Failure::Told(caucus_zookeeper::Code::SystemError),
             _ => Failure::Cut(why),
@@ -130,9 +131,9 @@ pub(super) async fn write(
     });
     match answers.collect::<Option<Vec<_>>>() {
         Some(answers) if answers.len() == count => Ok((done.revision, answers)),
-        // It was done before, and nobody knows any more what came of it.
+        // The write was applied earlier, and its result is no longer stored.
         _ => Err(Failure::Cut(
-            "what became of a write is forgotten".to_owned(),
+            "the result of a write is no longer available".to_owned(),
         )),
     }
 }

@@ -1,4 +1,4 @@
-//! What goes over a connection: messages, each behind its length.
+//! The framing of a connection: length-prefixed messages.
 
 use std::io;
 
@@ -7,27 +7,27 @@ use caucus_tls::Stream;
 use caucus_zookeeper::jute::Malformed;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-/// What is read at a time, at least.
+/// The minimum buffer space for a read.
 const READ_BYTES: usize = 4096;
 
-/// A connection with what has arrived, and what is to be sent.
+/// A connection with its input and output buffers.
 pub(super) struct Wire {
     pub(super) stream: Stream,
     pub(super) arrived: BytesMut,
     pub(super) out: Vec<u8>,
-    /// The longest message that is taken.
+    /// The maximum size of a received message.
     pub(super) frame_bytes_max: usize,
 }
 
 impl Wire {
-    /// Reads what comes; `false`: nothing more will. Can be cancelled without loss.
+    /// Reads available data, and returns `false` at the end of the stream. This method is cancel safe.
     pub(super) async fn read(&mut self) -> io::Result<bool> {
-        // As much as comes, and not as much as a length promises.
+        // Grow the buffer with the received data, not with the length that the client declares.
         self.arrived.reserve(READ_BYTES);
         Ok(self.stream.read_buf(&mut self.arrived).await? > 0)
     }
 
-    /// The next message, if all of it is there.
+    /// Returns the next message, if it has arrived in full.
     pub(super) fn take(&mut self) -> Result<Option<Bytes>, Malformed> {
         let Some(mut length) = self.arrived.get(..4) else {
             return Ok(None);
@@ -43,7 +43,7 @@ impl Wire {
         Ok(Some(self.arrived.split_to(length).freeze()))
     }
 
-    /// Sends what was written.
+    /// Sends the buffered output.
     pub(super) async fn flush(&mut self) -> io::Result<()> {
         if self.out.is_empty() {
             return Ok(());
@@ -55,9 +55,9 @@ impl Wire {
         Ok(())
     }
 
-    /// Says that nothing more comes.
+    /// Shuts down the write side of the connection.
     pub(super) async fn end(&mut self) {
-        // The other end may have gone first.
+        // The peer may have closed the connection already.
         _ = self.stream.shutdown().await;
     }
 }

@@ -1,4 +1,4 @@
-//! The four letters with which people and monitors ask a server how it is.
+//! The four-letter commands, with which operators and monitors query a server's status.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -10,14 +10,14 @@ use tokio::time::Instant;
 
 use super::tree::Tree;
 
-/// Old clients ask for it: from 3.5 on they know all that is here.
+/// The reported version. Older clients check it, and need at least 3.5 to use all features.
 const VERSION: &str = "3.9.0-caucus";
 /// ZooKeeper's response without a quorum. Monitors match this text.
 const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests\n";
-/// The time to reach the placement leader. It outlasts an ordinary election.
+/// The timeout for reaching the placement leader. It outlasts an ordinary election.
 const HEALTH_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// The answer to a word; `None`: it is none of them.
+/// Returns the response to a four-letter command, or `None` if `word` is not one.
 pub(super) async fn answer(tree: &Tree, word: &[u8]) -> Option<String> {
     let access = match word {
         b"isro" | b"conf" | b"srvr" | b"stat" | b"mntr" | b"wchs" => Some(access(tree).await),
@@ -46,7 +46,7 @@ pub(super) async fn answer(tree: &Tree, word: &[u8]) -> Option<String> {
     })
 }
 
-/// The requests that the tree's group serves, according to the health model.
+/// Returns the requests that the tree's group serves, according to the health model.
 async fn access(tree: &Tree) -> Access {
     let Some(map) = tree.frontend.map().filter(|map| map.has_owners()) else {
         return Access::Unavailable;
@@ -65,7 +65,7 @@ fn conf(tree: &Tree) -> String {
     )
 }
 
-/// Whether this node leads the group that has the tree. Monitors want exactly one that does.
+/// Whether this node leads the group that holds the tree. Monitors expect exactly one leader.
 fn leads(tree: &Tree) -> bool {
     let map = tree.frontend.map();
     let group = map.map(|map| map.locate(&tree.root).1);
@@ -73,7 +73,7 @@ fn leads(tree: &Tree) -> bool {
     leader.is_some_and(|leader| leader.0 == tree.options.node)
 }
 
-/// The nodes of the tree, and their bytes.
+/// Returns the number of znodes in the tree and their total size.
 async fn size(tree: &Tree) -> (u64, u64) {
     let listing = Listing {
         start: tree.root.clone(),
@@ -134,7 +134,7 @@ async fn mntr(tree: &Tree) -> String {
     ];
     let mut text = String::new();
     for (name, value) in facts {
-        // Into memory: that can't fail.
+        // Writing to a `String` cannot fail.
         _ = writeln!(text, "zk_{name}\t{value}");
     }
     text

@@ -1,4 +1,4 @@
-//! Writes: each request is a unit, and all of a run are in one entry of a log.
+//! Write operations. Each request is an atomic unit, and a batch of requests shares one log entry.
 
 use bytes::Bytes;
 use caucus_api::limits::KEY_BYTES_MAX;
@@ -14,10 +14,10 @@ use super::pipeline::Asked;
 use super::stat::stat;
 use super::tree::write;
 
-/// Nobody deletes these.
+/// The built-in znodes, which cannot be deleted.
 const OWN: [&str; 4] = ["/", "/zookeeper", "/zookeeper/config", "/zookeeper/quota"];
 
-/// Kinds of nodes, as they are asked for.
+/// The create modes of the protocol.
 mod flags {
     pub(super) const EPHEMERAL: i32 = 1;
     pub(super) const EPHEMERAL_SEQUENTIAL: i32 = 3;
@@ -27,14 +27,14 @@ mod flags {
     pub(super) const TTL_SEQUENTIAL: i32 = 6;
 }
 
-/// A step, and what is said if it makes no sense.
+/// A step, with the error code to return if it is invalid.
 struct Step {
     step: ZnodeStep,
     code: Code,
 }
 
 impl Client {
-    /// Writes in one entry of a log. If not all of it may be done, each by itself.
+    /// Executes writes in one log entry. If the batch is rejected as a whole, retries each write separately.
     pub(super) async fn write_all(
         &self,
         asked: &[Asked],
@@ -97,12 +97,12 @@ impl Client {
         Ok(replies.into_iter().collect())
     }
 
-    /// The steps of a request; an error is one of the whole request.
+    /// Converts a request to steps. An error fails the whole request.
     fn unit(&self, request: &Request) -> Result<Vec<Step>, Code> {
         let Request::Multi(steps) = request else {
             return Ok(vec![self.step(request)]);
         };
-        // ZooKeeper can't even read these.
+        // ZooKeeper fails to deserialize any other step.
         let is_known = |step: &Request| match step {
             Request::Create(create)
             | Request::Create2(create)
@@ -130,7 +130,7 @@ impl Client {
         }
     }
 
-    /// The step for a request; what makes no sense has none.
+    /// Validates a request and converts it to a step.
     fn sound_step(&self, request: &Request) -> Result<ZnodeStep, Code> {
         match request {
             Request::Create(asked) | Request::Create2(asked) | Request::CreateContainer(asked) => {
@@ -178,7 +178,7 @@ impl Client {
         }
     }
 
-    /// Whether the longest key of a node may be one, with a number behind its name.
+    /// Whether the znode's longest key, with a sequence suffix, fits the key size limit.
     fn fits(&self, path: &str) -> bool {
         znode::due(&self.tree.root, path.as_bytes()).len() + 10 <= KEY_BYTES_MAX
     }
@@ -213,7 +213,7 @@ impl Client {
     }
 }
 
-/// The answer to a request that may not be done.
+/// Builds the error response to a request.
 pub(super) fn refusal(asked: &Asked, code: Code) -> Reply {
     Reply {
         xid: asked.xid,
@@ -228,7 +228,7 @@ fn is_kind(flags: i32) -> bool {
     (0..=flags::TTL_SEQUENTIAL).contains(&flags)
 }
 
-/// What came of a unit, if it was sent.
+/// Returns a unit's result, if the unit was sent.
 fn done_of(
     unit: &Result<Vec<Step>, Code>,
     done: &mut impl Iterator<Item = ZnodesDone>,
@@ -245,7 +245,7 @@ fn step(kind: ZnodeStepKind, path: &str, version: i32) -> ZnodeStep {
     }
 }
 
-/// What a client hears of its request.
+/// Builds the response to a write request.
 fn answer(
     request: &Request,
     steps: &[Step],
@@ -272,7 +272,7 @@ fn answer(
     if code == Code::SessionExpired {
         return Ok(Err(code));
     }
-    // An error of one step is no error of the request.
+    // A failed step does not fail the `multi` request itself.
     let answers = asked.iter().enumerate().map(|(at, step)| {
         if code != Code::Ok {
             return Done::Refused(match at.cmp(&(done.refused as usize)) {

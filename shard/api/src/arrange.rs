@@ -1,13 +1,12 @@
-//! The answer that a read of a range makes of the records that it found. Pure, and the same in a
-//! transaction and in a router.
+//! Builds the response to a range read from the matching records. Transactions and routers share this pure logic.
 
 use std::cmp::Ordering;
 
 use crate::shard::range_read::{Order, Target};
 use crate::shard::{Filter, Item, RangeRead, Ranged, Record};
 
-/// Filters, sorts and cuts what was found, in the order in which etcd does it: the limit counts what
-/// the filter leaves. `count` is that of the whole span.
+/// Filters, sorts and truncates the items in the same order as etcd: the limit applies after the filter. `count` is the
+/// number of keys in the whole span.
 pub fn arrange(range: &RangeRead, mut items: Vec<Item>, count: u64) -> Ranged {
     if range.count_only {
         return Ranged {
@@ -30,7 +29,7 @@ pub fn arrange(range: &RangeRead, mut items: Vec<Item>, count: u64) -> Ranged {
     Ranged { items, count, more }
 }
 
-/// The part that one group of several gives to [`arrange`]: enough for any answer.
+/// Returns one group's input to [`arrange`], with enough items for any merged result.
 pub fn part(range: &RangeRead, mut items: Vec<Item>, count: u64) -> Ranged {
     if range.count_only || !cuts_first(range) {
         return arrange(range, items, count);
@@ -43,13 +42,13 @@ pub fn part(range: &RangeRead, mut items: Vec<Item>, count: u64) -> Ranged {
     }
 }
 
-/// Without an order, etcd takes one key more than the limit in the order of keys, sorts these, and drops
-/// the last.
+/// Returns whether the items are truncated before sorting. Without a sort order, etcd takes `limit + 1` keys in key
+/// order, sorts them, and drops the last.
 pub fn cuts_first(range: &RangeRead) -> bool {
     range.order() == Order::Unsorted && range.filter.is_none() && range.limit > 0
 }
 
-/// The number of keys of the span that have to be looked at; `None`: all.
+/// Returns the number of keys of the span that must be read, or `None` for all.
 pub fn enough(range: &RangeRead) -> Option<usize> {
     let cut = range.uncounted && !range.count_only && cuts_first(range);
     let limit = usize::try_from(range.limit).unwrap_or(usize::MAX);
@@ -89,7 +88,7 @@ fn sort(range: &RangeRead, items: &mut [Item]) {
             Target::Value => one.value.cmp(&other.value),
         }
     };
-    // By key first: equals keep that order, so the answer doesn't depend on which group was first.
+    // Sort by key first: ties keep that order, so the result does not depend on the order of the groups.
     items.sort_by(|a, b| a.key.cmp(&b.key));
     match range.order() {
         Order::Unsorted if range.target() == Target::Key => {}
@@ -140,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn sorted_filtered_and_cut_in_this_order() {
+    fn items_are_filtered_sorted_and_truncated_as_in_etcd() {
         let all = |order, target| arranged(order, target, 0, None).0;
         assert_eq!(all(Order::Unsorted, Target::Key), "abcd");
         assert_eq!(all(Order::Descend, Target::Key), "dcba");

@@ -1,7 +1,7 @@
-//! What a backup is made of: entries, each behind its length.
+//! The backup stream format: a sequence of length-prefixed entries.
 //!
-//! Backups are kept for years, so what is written here can be read by every later release: tags never get another meaning, and a
-//! new kind of entry comes with a new number of the backup's format.
+//! Backups are kept for years, so every later release must be able to read this format. Tags are never reused, and a
+//! new kind of entry requires a new backup format version.
 //!
 //! ```
 //! use bytes::BytesMut;
@@ -23,65 +23,65 @@ use crate::shard::Item;
 /// The media type of a stream of entries.
 pub const MEDIA_TYPE: &str = "application/vnd.caucus.backup";
 
-/// The longest entry: a key with its value, and some more.
+/// The maximum size of an entry: a key, its value and some overhead.
 pub const ENTRY_BYTES_MAX: usize = 2 << 20;
-/// The longest length before an entry.
+/// The maximum size of an entry's length prefix.
 const LENGTH_BYTES_MAX: usize = 10;
 
-/// A part of a backup.
+/// One entry of a backup.
 #[derive(Clone, PartialEq, Message)]
 pub struct Entry {
-    /// `None`: one that a later release knows.
+    /// The content, or `None` for a kind added by a later release.
     #[prost(oneof = "Kind", tags = "1, 2, 3, 4, 5")]
     pub kind: Option<Kind>,
 }
 
-/// What an entry says.
+/// The content of an entry.
 #[derive(Clone, PartialEq, Oneof)]
 pub enum Kind {
-    /// A key, as it is from the revision of its last change on.
+    /// A key with its record, valid from its modification revision.
     #[prost(message, tag = "1")]
     Key(Item),
-    /// A key is gone.
+    /// A deleted key.
     #[prost(message, tag = "2")]
     Deleted(Deleted),
-    /// A lease that lived when the backup began. Keys may have others, which have ended since.
+    /// A lease that existed when the backup began. Keys may refer to other leases, which have since ended.
     #[prost(message, tag = "3")]
     Lease(Lease),
-    /// Nothing follows, and nothing is missing.
+    /// The end of a complete stream.
     #[prost(message, tag = "4")]
     End(End),
-    /// Nothing follows, though something is missing: the reason.
+    /// The end of an incomplete stream, with the error message.
     #[prost(string, tag = "5")]
     Failed(String),
 }
 
-/// See [`Kind::Deleted`].
+/// A deleted key, the payload of [`Kind::Deleted`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Deleted {
     /// The key.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
-    /// When it went.
+    /// The revision of the deletion.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
 }
 
-/// See [`Kind::Lease`].
+/// A lease, the payload of [`Kind::Lease`].
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Lease {
-    /// Its id.
+    /// The lease id.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// Its life without a sign of life, in seconds.
+    /// The TTL in seconds.
     #[prost(uint64, tag = "2")]
     pub ttl_s: u64,
 }
 
-/// See [`Kind::End`].
+/// The end marker, the payload of [`Kind::End`].
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct End {
-    /// Up to where everything is in it.
+    /// The revision up to which the backup is complete.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
 }
@@ -93,40 +93,41 @@ impl From<Kind> for Entry {
 }
 
 impl Entry {
-    /// Writes it behind what is there.
+    /// Appends the entry to `out`, with its length prefix.
     pub fn append(&self, out: &mut BytesMut) {
         let length = self.encoded_len();
         out.reserve(length + length_delimiter_len(length));
         let written = self.encode_length_delimited(out);
-        written.expect("there is room for it");
+        written.expect("the buffer has enough capacity");
     }
 
-    /// Reads one with its length.
+    /// Decodes a length-prefixed entry.
     ///
     /// # Errors
     ///
-    /// It is none.
+    /// Fails if the bytes are not a valid entry.
     pub fn read(whole: Bytes) -> Result<Entry, BadEntry> {
         Ok(Entry::decode_length_delimited(whole)?)
     }
 }
 
-/// A stream that isn't one of entries, or not any more.
+/// An invalid entry in a backup stream.
 #[derive(Debug, thiserror::Error)]
 pub enum BadEntry {
-    /// Longer than [`ENTRY_BYTES_MAX`].
-    #[error("an entry has {0} bytes, which is more than any has")]
+    /// The entry is longer than [`ENTRY_BYTES_MAX`].
+    #[error("an entry has {0} bytes, which exceeds the maximum entry size")]
     TooLong(usize),
-    /// Not what entries look like.
+    /// The entry cannot be decoded.
     #[error("an entry is malformed: {0}")]
     Malformed(#[from] DecodeError),
 }
 
-/// The length of the first entry of what has arrived, with that of its length; `None`: it isn't whole yet.
+/// Returns the size of the first entry in the buffer, including its length prefix, or `None` if the entry is
+/// incomplete.
 ///
 /// # Errors
 ///
-/// It is none, and nothing behind it can be read.
+/// Fails if the length prefix is invalid. The rest of the stream is then unreadable.
 pub fn first(arrived: &[u8]) -> Result<Option<usize>, BadEntry> {
     let length = match decode_length_delimiter(arrived) {
         Ok(length) => length,
@@ -140,11 +141,11 @@ pub fn first(arrived: &[u8]) -> Result<Option<usize>, BadEntry> {
     Ok((length <= arrived.len()).then_some(length))
 }
 
-/// Takes the first entry off what has arrived; `None`: it isn't whole yet.
+/// Removes and returns the first entry in the buffer, or `None` if the entry is incomplete.
 ///
 /// # Errors
 ///
-/// It is none, and nothing behind it can be read.
+/// Fails if the entry is invalid. The rest of the stream is then unreadable.
 pub fn take(arrived: &mut BytesMut) -> Result<Option<Entry>, BadEntry> {
     match first(arrived)? {
         Some(length) => Entry::read(arrived.split_to(length).freeze()).map(Some),
@@ -157,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_are_found_wherever_the_stream_is_cut() {
+    fn entries_are_decoded_for_any_chunk_size() {
         let entries = [
             Entry::from(Kind::Lease(Lease { id: 7, ttl_s: 60 })),
             Entry::from(Kind::Deleted(Deleted {
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_entry_is_an_error_and_not_waited_for() {
+    fn invalid_length_prefix_fails_immediately() {
         let mut endless = BytesMut::from(&[0xff; 16][..]);
         assert!(take(&mut endless).is_err());
         let mut long = BytesMut::from(&[0xff, 0xff, 0xff, 0x7f][..]);

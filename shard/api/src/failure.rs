@@ -1,24 +1,24 @@
-//! Reasons of a group not to do as it was asked: errors as data.
+//! The errors that a group returns, in a form that can be sent between nodes.
 
 use crate::FullNodes;
 use crate::shard::{Error, error::Code};
 
-/// The queue of [`Failure::too_many_listings`]. It travels between nodes, so the text is fixed.
+/// The queue name of [`Failure::too_many_listings`]. It is sent between nodes, so the text must not change.
 const LISTINGS: &str = "long listings";
 
-/// A request's failure.
+/// The failure of a request to a group.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// Another replica leads; the node, if known.
-    #[error("this replica does not lead the group")]
+    /// This replica is not the leader.
+    #[error("this replica is not the leader of the group")]
     NotLeader {
-        /// The leading node, if known.
+        /// The leader's node, if known.
         leader: Option<u32>,
     },
-    /// The group doesn't own the key's vnode at this point of its log.
+    /// The group does not own the key's vnode at this point in its log.
     #[error("the key has moved to another group")]
     Moved {
-        /// A map of at least this epoch says where.
+        /// The minimum epoch of a map that has the new owner.
         epoch: u64,
     },
     /// A queue is full.
@@ -27,50 +27,49 @@ pub enum Failure {
     /// No quorum of the group has disk space for the write.
     #[error("{0}")]
     NoSpace(FullNodes),
-    /// The group, or the placement group, has no leader with a majority. `unknown`: the write may
-    /// have been applied.
-    #[error("no majority answered in time: {reason}")]
+    /// The group or the placement group has no leader with a quorum.
+    #[error("no quorum responded in time: {reason}")]
     Unavailable {
-        /// The thing that was waited for.
+        /// A description of what the request was waiting for.
         reason: String,
         /// Whether the write may have been applied or may still be.
         unknown: bool,
     },
-    /// The request is older than what the group remembers of requests.
-    #[error("the request is older than what the group remembers")]
+    /// The request id is older than the group's deduplication window.
+    #[error("the request is older than the group's deduplication window")]
     Expired,
-    /// The asked-for revision doesn't exist yet.
+    /// The requested revision does not exist yet.
     #[error("the revision has not been granted yet")]
     FutureRevision,
-    /// The request makes no sense to the group.
+    /// The group rejected the request as invalid.
     #[error("invalid request: {0}")]
     Invalid(String),
     /// This node has no replica of the group.
     #[error("this node has no replica of the group")]
     NoReplica,
-    /// The node can't serve the group: its replica stopped.
+    /// The node cannot serve the group because its replica has stopped.
     #[error("internal: {0}")]
     Internal(String),
-    /// The caller's deadline passed. `unknown` as in `Unavailable`.
-    #[error("the deadline passed")]
+    /// The caller's deadline passed.
+    #[error("deadline exceeded")]
     Deadline {
         /// Whether the write may have been applied or may still be.
         unknown: bool,
     },
-    /// The routing rules of sender and group differ.
-    #[error("the group has other routing rules")]
+    /// The sender and the group have different routing rules.
+    #[error("the group has a different routing rules version")]
     Rules,
-    /// The revision that was asked for is compacted.
-    #[error("nothing below revision {revision} is kept")]
+    /// The requested revision is compacted.
+    #[error("history below revision {revision} has been compacted")]
     Compacted {
-        /// The lowest that can be read.
+        /// The lowest readable revision.
         revision: u64,
     },
-    /// The client gave this request the name of another one, which was executed.
-    #[error("this name was given to another request before")]
+    /// The idempotency key belongs to a different request that was already executed.
+    #[error("this idempotency key was already used for a different request")]
     NameTaken,
-    /// The transaction met an older one: it is to begin anew, with its age.
-    #[error("an older transaction is in the way")]
+    /// The transaction conflicted with an older one and must restart with its original age (wait-die).
+    #[error("conflict with an older transaction")]
     Conflict,
 }
 
@@ -85,7 +84,7 @@ impl Failure {
         matches!(self, Failure::Busy(queue) if queue == LISTINGS)
     }
 
-    /// Whether a write that failed so may have been applied, or may still be.
+    /// Returns whether a write that failed with this error may have been applied, or may still be.
     pub fn is_unknown(&self) -> bool {
         match self {
             Failure::Unavailable { unknown, .. } | Failure::Deadline { unknown } => *unknown,
@@ -181,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failures_survive_the_wire() {
+    fn failures_round_trip_through_the_wire_format() {
         for failure in [
             Failure::NotLeader { leader: Some(3) },
             Failure::NotLeader { leader: None },

@@ -8,7 +8,7 @@ use std::fmt;
 pub struct FullNodes(pub Vec<u32>);
 
 impl FullNodes {
-    /// The form in an error's `message` field.
+    /// Returns the encoding used in an error's `message` field.
     pub(crate) fn to_list(&self) -> String {
         let nodes: Vec<String> = self.0.iter().map(u32::to_string).collect();
         nodes.join(", ")

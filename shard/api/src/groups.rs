@@ -1,17 +1,16 @@
-//! The way into the data groups of a node, the same for a request from a link and for one from the
-//! router in the same process.
+//! The entry point to a node's data groups, shared by remote links and the in-process router.
 
 use crate::RequestBody;
 use crate::shard::{Reply, Request, SessionProgress};
 
-/// Takes the answer of one request. Runs on the group's task and must not block.
+/// The callback for the reply to one request. It runs on the group's task and must not block.
 pub type ReplyTo = Box<dyn FnOnce(Reply) + Send>;
 
 /// Cancels a scan when it is dropped.
 pub type ScanGuard = Box<dyn Send + Sync>;
 
 impl Request {
-    /// Whether this is a read that can be long and that has no use once its caller has gone.
+    /// Returns whether this is a potentially long read that can be cancelled when its caller disconnects.
     pub fn is_cancellable(&self) -> bool {
         matches!(
             self.body,
@@ -22,17 +21,17 @@ impl Request {
 
 /// The data groups that a node serves.
 pub trait Groups: Send + Sync + 'static {
-    /// Takes one request; `reply` is called exactly once, with [`Reply::call`] equal to the
-    /// request's. Never blocks: a full queue is answered with `BUSY`.
+    /// Submits one request. `reply` is called exactly once, with the request's [`Reply::call`]. Never blocks: a full
+    /// queue returns `BUSY`.
     fn submit(&self, request: Request, reply: ReplyTo);
 
-    /// As [`submit`](Self::submit), for a request that [is cancellable](Request::is_cancellable). A cancelled request is answered
-    /// too. The default cancels nothing.
+    /// Like [`submit`](Self::submit), for a request that [is cancellable](Request::is_cancellable). A cancelled request
+    /// still gets a reply. The default implementation never cancels.
     fn submit_scan(&self, request: Request, reply: ReplyTo) -> ScanGuard {
         self.submit(request, reply);
         Box::new(())
     }
 
-    /// Notes how far the sending session has got; it goes into the log with the next write.
+    /// Records the progress of the sending session, which is logged with the next write.
     fn progress(&self, progress: SessionProgress);
 }

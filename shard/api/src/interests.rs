@@ -1,7 +1,7 @@
-//! Interests in keys: a set of keys and ranges that tells fast which of them a key is in.
+//! A set of keys and ranges with a fast lookup of the spans that contain a key.
 //!
-//! Keys are looked up in a table; so are prefixes, once for each length that some prefix has: there are
-//! few lengths, however many prefixes there are. Ranges of another form are looked at one by one.
+//! Keys are looked up in a hash table. So are prefixes, with one lookup per distinct prefix length; there are few
+//! lengths, however many prefixes exist. Other ranges are scanned linearly.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -29,18 +29,18 @@ impl<T> Default for Interests<T> {
 }
 
 impl<T> Interests<T> {
-    /// The number of spans.
+    /// Returns the number of spans.
     pub fn len(&self) -> usize {
         let prefixes: usize = self.prefixes.values().map(HashMap::len).sum();
         self.keys.len() + prefixes + self.ranges.len()
     }
 
-    /// Whether there is none.
+    /// Returns whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty() && self.prefixes.is_empty() && self.ranges.is_empty()
     }
 
-    /// The value of a span.
+    /// Returns the value of a span.
     pub fn get_mut(&mut self, span: &Span) -> Option<&mut T> {
         match shape(span) {
             Shape::Key => self.keys.get_mut(&span.start),
@@ -62,7 +62,7 @@ impl<T> Interests<T> {
             *known = value;
             return;
         }
-        // Copies: what a span was read from is often much larger, and would be held with it.
+        // Copy the keys, because a slice would keep the often much larger source buffer alive.
         let start = Bytes::copy_from_slice(&span.start);
         match shape(span) {
             Shape::Key => _ = self.keys.insert(start, value),
@@ -77,7 +77,7 @@ impl<T> Interests<T> {
         }
     }
 
-    /// Takes a span out.
+    /// Removes a span and returns its value.
     pub fn remove(&mut self, span: &Span) -> Option<T> {
         match shape(span) {
             Shape::Key => self.keys.remove(&span.start),
@@ -99,14 +99,14 @@ impl<T> Interests<T> {
         }
     }
 
-    /// Calls `found` with the value of each span that a key is in.
+    /// Calls `found` with the value of each span that contains `key`.
     pub fn each<'a>(&'a self, key: &[u8], mut found: impl FnMut(&'a T)) {
         if let Some(value) = self.keys.get(key) {
             found(value);
         }
         for (length, prefixes) in &self.prefixes {
             let Some(prefix) = key.get(..*length) else {
-                // The rest is longer still.
+                // The remaining prefixes are even longer.
                 break;
             };
             if let Some(value) = prefixes.get(prefix) {
@@ -120,7 +120,7 @@ impl<T> Interests<T> {
         }
     }
 
-    /// All spans with their values.
+    /// Iterates over all spans and their values.
     pub fn iter(&self) -> impl Iterator<Item = (Span, &T)> {
         let keys = self.keys.iter().map(|(key, value)| {
             let span = Span {
@@ -158,9 +158,9 @@ fn shape(span: &Span) -> Shape {
     }
 }
 
-/// Whether a range is that of all keys with a prefix.
+/// Returns whether a range covers exactly the keys with some prefix.
 fn is_prefix(start: &[u8], end: &[u8]) -> bool {
-    // Nothing sorts after the keys of some prefixes: their ranges are open.
+    // Some prefixes have no successor, so their ranges are unbounded.
     prefix_end(start).unwrap_or_default() == end
 }
 
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_finds_all_spans_that_it_is_in() {
+    fn lookup_finds_all_spans_that_contain_the_key() {
         let mut interests = Interests::default();
         interests.insert(&key("/a/b"), 1);
         interests.insert(&range(b"/a/", b"/a0"), 2);
@@ -216,7 +216,11 @@ mod tests {
         assert_eq!(found(&interests, b"/x"), [3]);
         assert_eq!(found(&interests, b"\xff\xff\x01"), [3, 5]);
         assert_eq!(found(&interests, b"\xff"), [3]);
-        assert_eq!(interests.prefixes.len(), 3, "these are prefixes");
+        assert_eq!(
+            interests.prefixes.len(),
+            3,
+            "three of the ranges are prefixes"
+        );
     }
 
     #[test]
@@ -237,7 +241,7 @@ mod tests {
             .collect();
         all.sort_by_key(|(value, _)| *value);
         let expected: Vec<_> = (0..).zip(spans.clone()).collect();
-        assert_eq!(all, expected, "spans come out as they went in");
+        assert_eq!(all, expected, "iteration returns the inserted spans");
         for (number, span) in (0..).zip(&spans) {
             assert!(found(&interests, b"k").contains(&number));
             assert_eq!(interests.remove(span), Some(number));
@@ -249,12 +253,12 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_a_prefix_only_if_nothing_else_is_in_it() {
+    fn range_is_a_prefix_only_if_it_contains_no_other_keys() {
         assert!(is_prefix(b"a", b"b"));
         assert!(is_prefix(b"a\xff", b"b"));
         assert!(is_prefix(b"", b""));
         assert!(is_prefix(b"\xff", b""));
-        assert!(!is_prefix(b"a", b""), "to the end of all keys");
+        assert!(!is_prefix(b"a", b""), "an unbounded range is not a prefix");
         assert!(!is_prefix(b"a", b"c"));
         assert!(!is_prefix(b"a", b"b0"));
         assert!(!is_prefix(b"ab", b"b"));

@@ -1,4 +1,4 @@
-//! The messages between routers, data groups and the placement group, and the log of a data group.
+//! The messages between routers, data groups and the placement group, and the log entries of a data group.
 //!
 //! ```text
 //!  router ── Request ──▶ data group ── Command ──▶ its log      shard.proto
@@ -9,14 +9,14 @@
 //! ```
 //! use caucus_api::{shard::Put, txn::TxnBuilder};
 //!
-//! // The first one to come gets the key.
+//! // The first writer creates the key.
 //! let (key, mine) = ("/jobs/daily".into(), Put { value: "me".into(), ..Put::default() });
 //! let txn = TxnBuilder::new().if_created(&key, 0).put(&key, mine).otherwise().read(&key);
 //! assert_eq!(txn.build().compares.len(), 1);
 //! ```
 //!
-//! One definition in `proto/` serves all; the modules are generated. The bytes are for ever: fields
-//! are only ever added, and `tests/golden/` pins the encodings that stand in logs.
+//! The modules are generated from the definitions in `proto/`. The encoding is permanent: fields are only ever added,
+//! and `tests/golden/` pins the encodings that are stored in logs.
 
 /// Data groups: log commands, state records, requests.
 pub mod shard {
@@ -46,29 +46,29 @@ pub use failure::Failure;
 pub use full_nodes::FullNodes;
 pub use groups::{Groups, ReplyTo, ScanGuard};
 
-/// A question to the placement group, and its answer.
+/// The bodies of a request to the placement group and of its response.
 pub use placement::{
     request::Body as PlacementRequestBody, response::Body as PlacementResponseBody,
 };
-/// The effect of a log entry of a data group.
+/// The command in a log entry of a data group.
 pub use shard::command::Command as CommandBody;
 /// A condition on a key.
 pub use shard::condition::Kind as ConditionKind;
-/// A step in the life of a lease.
+/// A step in the lifecycle of a lease.
 pub use shard::lease_step::Kind as LeaseStepKind;
 /// The result of a write.
 pub use shard::outcome::Kind as OutcomeKind;
-/// A reason not to execute an operation of a transaction.
+/// The reason why an operation of a transaction was rejected.
 pub use shard::problem::Kind as ProblemKind;
-/// The answer of a group.
+/// The body of a reply from a group.
 pub use shard::reply::Body as ReplyBody;
-/// A question to a group.
+/// The body of a request to a group.
 pub use shard::request::Body as RequestBody;
-/// The effect of a write.
+/// The action of a write.
 pub use shard::write::Action as WriteAction;
-/// One operation of a transaction, and its answer.
+/// One operation of a transaction, and its result.
 pub use shard::{answer::Answer as TxnOpAnswer, operation::Operation as TxnOp};
-/// A kind of node of ZooKeeper's clients, what is done to one, and a reason to do nothing.
+/// The kind of a znode, the kind of a znode operation, and the reason for rejecting one.
 pub use shard::{
     znode::Kind as ZnodeKind, znode_step::Kind as ZnodeStepKind,
     znodes_done::Refusal as ZnodeRefusal,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-/// The first key after all keys that begin with `prefix`; `None` if there is none.
+/// Returns the first key after all keys that begin with `prefix`, or `None` if there is none.
 pub fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
     let last = prefix.iter().rposition(|byte| *byte != 0xff)?;
     let mut end = prefix[..=last].to_vec();
@@ -15,7 +15,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_of_a_prefix() {
+    fn prefix_end_is_the_first_key_after_the_prefix() {
         assert_eq!(prefix_end(b"/a/").as_deref(), Some(&b"/a0"[..]));
         assert_eq!(prefix_end(b"a\xff\xff").as_deref(), Some(&b"b"[..]));
         assert_eq!(prefix_end(b"\xff"), None);

@@ -1,4 +1,4 @@
-//! Transactions: written down shortly, and what routers and groups both have to know of them. Pure.
+//! A transaction builder, and pure predicates on transactions that routers and groups share.
 
 use bytes::Bytes;
 
@@ -11,7 +11,7 @@ use crate::shard::{
     self, Change, Compare, LeaseStep, Place, Put, RangeRead, Remove, Sequence, Span, Txn,
 };
 
-/// A transaction under construction: operations go into `then` until [`otherwise`](Self::otherwise).
+/// A transaction builder. Operations go into the `then` branch until [`otherwise`](Self::otherwise) is called.
 #[derive(Debug, Clone, Default)]
 pub struct TxnBuilder {
     txn: Txn,
@@ -19,32 +19,32 @@ pub struct TxnBuilder {
 }
 
 impl TxnBuilder {
-    /// Of nothing.
+    /// Creates an empty transaction.
     pub fn new() -> TxnBuilder {
         TxnBuilder::default()
     }
 
-    /// If the key was created at this revision and is there still; 0: if there is no such key.
+    /// Requires that the key exists with this create revision. Revision 0 requires that the key does not exist.
     pub fn if_created(self, key: &Bytes, revision: u64) -> TxnBuilder {
         self.if_equal(key, Target::CreateRevision(signed(revision)))
     }
 
-    /// If there is such a key.
+    /// Requires that the key exists.
     pub fn if_there(self, key: &Bytes) -> TxnBuilder {
         self.compare(only(key), Relation::Greater, Target::Version(0))
     }
 
-    /// If the key was changed last at this revision.
+    /// Requires that the key has this modification revision.
     pub fn if_changed(self, key: &Bytes, revision: u64) -> TxnBuilder {
         self.if_equal(key, Target::ModRevision(signed(revision)))
     }
 
-    /// If no key begins with this.
+    /// Requires that no key has this prefix.
     pub fn if_none(self, prefix: &Bytes) -> TxnBuilder {
         self.compare(below(prefix), Relation::Equal, Target::Count(0))
     }
 
-    /// If this of a key is so.
+    /// Requires that a field of the key equals `target`.
     pub fn if_equal(self, key: &Bytes, target: Target) -> TxnBuilder {
         self.compare(only(key), Relation::Equal, target)
     }
@@ -58,7 +58,7 @@ impl TxnBuilder {
         self
     }
 
-    /// The following steps are done if a compare doesn't hold.
+    /// Adds the following operations to the branch that runs if a compare fails.
     pub fn otherwise(mut self) -> TxnBuilder {
         self.otherwise = true;
         self
@@ -73,7 +73,7 @@ impl TxnBuilder {
         }))
     }
 
-    /// Writes a key's value anew; it keeps its lease.
+    /// Replaces a key's value and keeps its lease.
     pub fn put_under_same_lease(self, key: &Bytes, put: Put) -> TxnBuilder {
         self.operation(Operation::Place(Place {
             key: key.clone(),
@@ -83,7 +83,7 @@ impl TxnBuilder {
         }))
     }
 
-    /// Changes a key's revision and nothing else.
+    /// Updates a key's revision without changing its value or lease.
     pub fn touch(self, key: &Bytes) -> TxnBuilder {
         self.operation(Operation::Place(Place {
             key: key.clone(),
@@ -94,12 +94,12 @@ impl TxnBuilder {
         }))
     }
 
-    /// Adds to a decimal integer, which is 0 if there is none.
+    /// Adds to a decimal integer value. A missing key counts as 0.
     pub fn add(self, key: &Bytes, number: i64) -> TxnBuilder {
         self.change(key, By::Add(number))
     }
 
-    /// Changes a value by what it is.
+    /// Applies a read-modify-write operation to a value.
     pub fn change(self, key: &Bytes, by: By) -> TxnBuilder {
         self.operation(Operation::Change(Change {
             key: key.clone(),
@@ -121,12 +121,12 @@ impl TxnBuilder {
         })
     }
 
-    /// A step in the life of a lease.
+    /// Adds a lease lifecycle step.
     pub fn lease(self, step: LeaseStep) -> TxnBuilder {
         self.operation(Operation::Lease(step))
     }
 
-    /// Ends a lease whose last keys, all in its group, are removed by what stands before.
+    /// Ends a lease whose remaining keys are all in its home group and are deleted by the preceding operations.
     pub fn drop(self, lease: u64) -> TxnBuilder {
         self.lease(lease_step(LeaseStepKind::Drop, lease))
     }
@@ -140,7 +140,7 @@ impl TxnBuilder {
         }))
     }
 
-    /// Removes all keys that begin with this.
+    /// Removes all keys with this prefix.
     pub fn remove_below(self, prefix: &Bytes) -> TxnBuilder {
         self.operation(Operation::Remove(Remove {
             span: Some(below(prefix)),
@@ -157,12 +157,12 @@ impl TxnBuilder {
         }))
     }
 
-    /// Reads as a range read says; see [`below`].
+    /// Reads a range. [`below`] builds the span of a prefix.
     pub fn range(self, range: RangeRead) -> TxnBuilder {
         self.operation(Operation::Range(range))
     }
 
-    /// Any operation.
+    /// Adds an arbitrary operation to the current branch.
     pub fn operation(mut self, operation: Operation) -> TxnBuilder {
         let list = match self.otherwise {
             false => &mut self.txn.then,
@@ -172,7 +172,7 @@ impl TxnBuilder {
         self
     }
 
-    /// The transaction.
+    /// Returns the transaction.
     pub fn build(self) -> Txn {
         self.txn
     }
@@ -186,7 +186,7 @@ impl From<Operation> for shard::Operation {
     }
 }
 
-/// A step of a kind, with nothing else in it.
+/// Returns a lease step with only its kind and id set.
 pub fn lease_step(kind: LeaseStepKind, id: u64) -> LeaseStep {
     LeaseStep {
         kind: kind as i32,
@@ -195,7 +195,7 @@ pub fn lease_step(kind: LeaseStepKind, id: u64) -> LeaseStep {
     }
 }
 
-/// One key.
+/// Returns the span of a single key.
 pub fn only(key: &Bytes) -> Span {
     Span {
         start: key.clone(),
@@ -203,7 +203,7 @@ pub fn only(key: &Bytes) -> Span {
     }
 }
 
-/// All keys that begin with this.
+/// Returns the span of all keys with this prefix.
 pub fn below(prefix: &Bytes) -> Span {
     Span {
         start: prefix.clone(),
@@ -213,12 +213,12 @@ pub fn below(prefix: &Bytes) -> Span {
     }
 }
 
-/// Revisions are compared as etcd has them, with a sign.
+/// Converts a revision to the signed form that compares use, as in etcd.
 fn signed(revision: u64) -> i64 {
     i64::try_from(revision).unwrap_or(i64::MAX)
 }
 
-/// Whether an operation changes something wherever it is executed. Where it can't be, that is an error.
+/// Returns whether an operation always modifies state when it succeeds. If it cannot modify state, it fails.
 pub fn always_changes(operation: &shard::Operation) -> bool {
     match &operation.operation {
         Some(
@@ -232,12 +232,12 @@ pub fn always_changes(operation: &shard::Operation) -> bool {
     }
 }
 
-/// Whether it writes in no branch: then it needs no entry in a log.
+/// Returns whether no branch writes, in which case the transaction needs no log entry.
 pub fn reads_only(txn: &Txn) -> bool {
     all_read(txn.then.iter().chain(&txn.otherwise))
 }
 
-/// Whether it changes something if all its compares hold, and otherwise nothing.
+/// Returns whether the transaction modifies state exactly when all of its compares hold.
 pub fn changes_if_all_hold(txn: &Txn) -> bool {
     !txn.compares.is_empty() && txn.then.iter().any(always_changes) && all_read(&txn.otherwise)
 }

@@ -1,7 +1,7 @@
-//! The keys of the nodes of ZooKeeper's clients, and who may do what with them. Pure.
+//! The key layout and ACL checks for znodes. Performs no I/O.
 //!
-//! A *tree* is one of their stores: all its keys begin with `/@zk/NAME/`, and so lie in one vnode. Nodes are ordinary keys that
-//! everybody may read; groups see to it that nobody else makes or removes them.
+//! A *tree* is one ZooKeeper namespace. All of its keys begin with `/@zk/NAME/` and therefore lie in one vnode. Znodes
+//! are ordinary keys that any protocol may read, but groups allow only ZooKeeper clients to create or delete them.
 //!
 //! ```
 //! use caucus_api::znode;
@@ -19,11 +19,12 @@ use bytes::Bytes;
 use crate::shard::{Directory, Record, Znode, ZnodeAcl, ZnodeId, ZnodeStep};
 use crate::{ZnodeKind, ZnodeStepKind};
 
-/// What the keys of all trees begin with.
+/// The key prefix of all trees.
 const TREES: &[u8] = b"/@zk/";
-/// Behind a root: the node `/`, for the root without its last `/` would be in another vnode. No name has a byte below 0x20.
+/// The key suffix of the znode `/`. The root prefix without its trailing `/` would hash to another vnode. The suffix is
+/// unambiguous, because no znode name contains a byte below 0x20.
 const TOP: &[u8] = b"\0/root";
-/// Behind a root, and before a path: a node that goes by itself.
+/// The infix between the root and the path in the index key of an automatically deleted (container or TTL) znode.
 const DUE: &[u8] = b"\0/due";
 
 /// Groups know of nodes from this format level on.
@@ -32,40 +33,40 @@ pub const LEVEL: u32 = 4;
 pub const TOO_OLD: &str =
     "some nodes are of a release without ZooKeeper's protocol: see `caucus cluster upgrade`";
 
-/// Rights on a node, as ZooKeeper numbers them.
+/// Znode permission bits, with ZooKeeper's values.
 pub mod permission {
-    /// To see its data and its children.
+    /// Permission to read the data and list the children.
     pub const READ: u32 = 1;
-    /// To change its data.
+    /// Permission to set the data.
     pub const WRITE: u32 = 2;
-    /// To create children.
+    /// Permission to create children.
     pub const CREATE: u32 = 4;
-    /// To delete children.
+    /// Permission to delete children.
     pub const DELETE: u32 = 8;
-    /// To change these rights.
+    /// Permission to set the ACL.
     pub const ADMIN: u32 = 16;
-    /// All of them.
+    /// All permissions.
     pub const ALL: u32 = 31;
 }
 
-/// What the keys of a tree begin with.
+/// Returns the key prefix (root) of a tree.
 pub fn root(name: &str) -> Bytes {
     [TREES, name.as_bytes(), b"/"].concat().into()
 }
 
-/// The root of the tree that a key may be in.
+/// Returns the root of the tree that a key belongs to, if any.
 pub fn root_of(key: &[u8]) -> Option<&[u8]> {
     let rest = key.strip_prefix(TREES)?;
     let name = rest.iter().position(|byte| *byte == b'/')?;
     Some(&key[..=TREES.len() + name])
 }
 
-/// Whether this is a root, and nothing else.
+/// Returns whether `root` is exactly the root of a tree.
 pub fn is_root(root: &[u8]) -> bool {
     root_of(root) == Some(root) && root.len() > TREES.len() + 1
 }
 
-/// The key of a node, of whose `path` the first byte is a `/`.
+/// Returns the key of a znode. `path` must begin with `/`.
 pub fn key(root: &[u8], path: &[u8]) -> Bytes {
     match path.get(1..) {
         None | Some([]) => [root, TOP].concat().into(),
@@ -73,7 +74,7 @@ pub fn key(root: &[u8], path: &[u8]) -> Bytes {
     }
 }
 
-/// The key of what is known of a node's children.
+/// Returns the key of a znode's directory record, which holds metadata about its children.
 pub fn directory(root: &[u8], path: &[u8]) -> Bytes {
     match path.get(1..) {
         None | Some([]) => Bytes::copy_from_slice(root),
@@ -81,23 +82,23 @@ pub fn directory(root: &[u8], path: &[u8]) -> Bytes {
     }
 }
 
-/// The same of the node above a key that is neither the first node's nor a directory.
+/// Returns the directory key of a znode's parent. `key` must not be the root znode or a directory key.
 pub fn directory_above(key: &[u8]) -> Option<Bytes> {
     let slash = key.iter().rposition(|byte| *byte == b'/')?;
     Some(Bytes::copy_from_slice(&key[..=slash]))
 }
 
-/// The key that stands for a node that goes by itself.
+/// Returns the index key of an automatically deleted znode.
 pub fn due(root: &[u8], path: &[u8]) -> Bytes {
     [root, DUE, path].concat().into()
 }
 
-/// What all keys of nodes that go by themselves begin with.
+/// Returns the prefix of the index keys of all automatically deleted znodes.
 pub fn all_due(root: &[u8]) -> Bytes {
     [root, DUE].concat().into()
 }
 
-/// The key of the node that a step is about, or of the record that it imports.
+/// Returns the key of the znode that a step targets, or of the record that it imports.
 pub fn key_of_step(root: &[u8], step: &ZnodeStep) -> Bytes {
     match step.kind() {
         ZnodeStepKind::Import => [root, &step.path].concat().into(),
@@ -105,7 +106,7 @@ pub fn key_of_step(root: &[u8], step: &ZnodeStep) -> Bytes {
     }
 }
 
-/// The path of the node that a key, or that of its directory, belongs to; `None`: it is none of them.
+/// Returns the znode path of a znode key or directory key, or `None` for any other key.
 pub fn path(root: &[u8], key: &[u8]) -> Option<Bytes> {
     let rest = key.strip_prefix(root)?;
     if rest.is_empty() || rest == TOP {
@@ -118,7 +119,7 @@ pub fn path(root: &[u8], key: &[u8]) -> Option<Bytes> {
     Some([b"/", rest].concat().into())
 }
 
-/// The path above one that isn't `/`.
+/// Returns the parent of a path other than `/`.
 pub fn parent(path: &[u8]) -> &[u8] {
     match path.iter().rposition(|byte| *byte == b'/') {
         None | Some(0) => b"/",
@@ -126,7 +127,7 @@ pub fn parent(path: &[u8]) -> &[u8] {
     }
 }
 
-/// Whether somebody may do what needs one of some rights. An empty list lets everybody do everything.
+/// Returns whether the ACL grants any of `permissions` to a client with these ids. An empty ACL allows everything.
 pub fn allows(acl: &[ZnodeAcl], ids: &[ZnodeId], permissions: u32) -> bool {
     let mut entries = acl
         .iter()
@@ -145,7 +146,7 @@ fn is_for(entry: &ZnodeAcl, ids: &[ZnodeId]) -> bool {
     })
 }
 
-/// Whether an address is in a network, which is written as an address with the number of its bits behind a `/`, or without for all.
+/// Returns whether an address is in a network given in CIDR notation. Without a prefix length, all bits must match.
 fn is_within(address: &str, network: &str) -> bool {
     let (network, bits) = match network.split_once('/') {
         Some((network, bits)) => (network, bits.parse().ok()),
@@ -166,12 +167,13 @@ fn is_within(address: &str, network: &str) -> bool {
     width == other && (free >= 128 || address >> free == network >> free)
 }
 
-/// Whether a record belongs to a tree.
+/// Returns whether a record is a znode or a directory record.
 pub fn is_part(record: &Record) -> bool {
     record.znode.is_some() || record.directory.is_some()
 }
 
-/// Whether a node may go by itself as soon as it has no children: a container that has had some, or one whose time is over.
+/// Returns whether a znode may be deleted automatically once it has no children: a container that has had children, or
+/// an expired TTL znode.
 pub fn is_over(znode: &Znode, directory: Option<&Directory>, now_ms: u64) -> bool {
     match znode.kind() {
         ZnodeKind::Plain => false,
@@ -180,10 +182,10 @@ pub fn is_over(znode: &Znode, directory: Option<&Directory>, now_ms: u64) -> boo
     }
 }
 
-/// A node after somebody has changed its data at a revision.
+/// Returns the znode metadata after a data change at `revision`.
 pub fn changed(znode: &Znode, revision: u64) -> Znode {
     Znode {
-        // -1 stands for any version.
+        // -1 is reserved to match any version.
         version: match znode.version.wrapping_add(1) {
             -1 => 0,
             version => version,
@@ -194,7 +196,8 @@ pub fn changed(znode: &Znode, revision: u64) -> Znode {
     }
 }
 
-/// Whether a client of another protocol may put a value where this record is: it changes a node's data and nothing else.
+/// Returns whether a client of another protocol may put a value over this record. Such a put may change only the
+/// znode's data.
 pub fn may_be_put(record: Option<&Record>, lease: u64) -> bool {
     let znode = record.and_then(|record| Some((record.znode.as_ref()?, record.lease)));
     znode.is_some_and(|(znode, of)| of == lease && allows(&znode.acl, &[], permission::WRITE))
@@ -205,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_and_paths_lead_to_each_other() {
+    fn keys_and_paths_round_trip() {
         let root = root("main");
         assert!(is_root(&root));
         assert!(!is_root(b"/@zk/main"));
@@ -226,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acl_is_for_those_whom_it_names() {
+    fn acl_grants_permissions_only_to_matching_ids() {
         let entry = |permissions, scheme: &str, id: &str| ZnodeAcl {
             permissions,
             scheme: scheme.to_owned(),

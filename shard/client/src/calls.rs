@@ -1,4 +1,4 @@
-//! The open requests of one node: who waits for which reply.
+//! The table of in-flight requests to one node.
 
 use std::collections::HashSet;
 
@@ -9,10 +9,10 @@ use crate::CallError;
 
 pub(crate) type Answer = Result<Reply, CallError>;
 
-/// Open requests by number. A number is a place in the table and the count of its users before, so
-/// it is found without hashing, and a number that was given up finds nobody.
+/// In-flight requests by call id. An id combines a slot index with the slot's generation, so lookup needs no hashing
+/// and a stale id matches nothing.
 ///
-/// Invariant: `open` and `bytes` are the count and the sum over the occupied places.
+/// Invariant: `open` is the number of occupied slots and `bytes` is the sum of their sizes.
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
     places: Vec<Place>,
@@ -29,17 +29,17 @@ struct Place {
 }
 
 impl Calls {
-    /// The number of open requests.
+    /// Returns the number of in-flight requests.
     pub(crate) fn open(&self) -> usize {
         self.open
     }
 
-    /// The size of all open requests.
+    /// Returns the total size of in-flight requests.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Notes a request; returns its number.
+    /// Registers a request and returns its call id.
     pub(crate) fn insert(&mut self, waiting: oneshot::Sender<Answer>, bytes: usize) -> u64 {
         let index = self.free.pop().unwrap_or_else(|| {
             self.places.push(Place {
@@ -58,7 +58,7 @@ impl Calls {
         number(index, place.users)
     }
 
-    /// Takes a request out; `None` if it is not open (any more).
+    /// Removes a request. Returns `None` if it is not in flight.
     pub(crate) fn remove(&mut self, call: u64) -> Option<oneshot::Sender<Answer>> {
         let index = call as u32;
         let place = self.places.get_mut(index as usize)?;
@@ -72,7 +72,7 @@ impl Calls {
         Some(waiting)
     }
 
-    /// Takes out all but `kept`.
+    /// Removes all requests except those in `kept`.
     pub(crate) fn drain_but(&mut self, kept: &HashSet<u64>) -> Vec<oneshot::Sender<Answer>> {
         let open: Vec<u64> = self
             .places
@@ -97,14 +97,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_finds_its_own_caller_only() {
+    fn call_id_matches_only_its_own_caller() {
         let mut calls = Calls::default();
         let (first, _first) = oneshot::channel();
         let (second, _second) = oneshot::channel();
         let a = calls.insert(first, 10);
         assert!(calls.remove(a).is_some());
         let b = calls.insert(second, 20);
-        assert_ne!(a, b, "the place is used again, the number is not");
+        assert_ne!(a, b, "a reused slot must get a new call id");
         assert!(calls.remove(a).is_none(), "a late reply");
         assert_eq!((calls.open(), calls.bytes()), (1, 20));
         assert!(calls.remove(b).is_some());

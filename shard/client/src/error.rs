@@ -1,27 +1,26 @@
-//! Failures of a node or the placement group to answer.
+//! Errors of requests to a node or to the placement group.
 
 use std::sync::Arc;
 
-/// A reason to have no reply to a request.
+/// The reason a request got no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// No connection could be made: the request was certainly not received.
+    /// The connection attempt failed, so the request was not received.
     #[error("cannot connect to {addr}: {reason}")]
     Unreachable {
         /// The node's address.
         addr: Arc<str>,
-        /// The operating system's words.
+        /// The operating system's error message.
         reason: Arc<str>,
     },
-    /// The connection ended after the request was sent, or was about to be: it may have been
-    /// received.
-    #[error("the connection to {addr} broke")]
+    /// The connection closed during or after sending. The request may have been received.
+    #[error("the connection to {addr} was lost")]
     Broken {
         /// The node's address.
         addr: Arc<str>,
     },
-    /// As many requests to the node are open as may be: it was not sent.
-    #[error("too many requests to {addr} are waiting")]
+    /// The limit on in-flight requests to the node was reached, so the request was not sent.
+    #[error("too many requests to {addr} are in flight")]
     Busy {
         /// The node's address.
         addr: Arc<str>,
@@ -29,7 +28,7 @@ pub enum CallError {
 }
 
 impl CallError {
-    /// Whether the node certainly did not receive the request.
+    /// Whether the request is known not to have reached the node.
     pub fn is_unsent(&self) -> bool {
         match self {
             CallError::Unreachable { .. } | CallError::Busy { .. } => true,
@@ -38,19 +37,19 @@ impl CallError {
     }
 }
 
-/// A reason to have no answer of the placement group.
+/// The reason a request to the placement group failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PlacementError {
-    /// No replica answered as leader before the deadline.
-    #[error("the placement group did not answer in time: {last}")]
+    /// No replica responded as leader before the deadline.
+    #[error("the placement group did not respond in time: {last}")]
     Unavailable {
-        /// The end of the last attempt.
+        /// The error of the last attempt.
         last: String,
     },
-    /// Final: it can't be done as it was asked.
+    /// The request was rejected and must not be retried.
     #[error("refused by the placement group: {0}")]
     Refused(String),
-    /// The request makes no sense to the placement group.
+    /// The request is malformed or unknown to the placement group.
     #[error("invalid request to the placement group: {0}")]
     Invalid(String),
 }

@@ -1,17 +1,17 @@
-//! The leader of the placement group, by all that was heard of it.
+//! Tracks the last known leader of the placement group.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-/// A leader of the placement group; all 0 before one is known.
+/// A leader of the placement group. All fields are 0 until a leader is known.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Leading {
-    /// Its node.
+    /// The leader's node id.
     pub node: u32,
-    /// Its term.
+    /// The leader's term.
     pub term: u64,
 }
 
-/// The latest one. Terms never go back; what belongs to an older one is no news.
+/// The latest known leader. Reports from an older term are ignored.
 #[derive(Debug, Default)]
 pub(crate) struct Latest {
     node: AtomicU32,
@@ -27,7 +27,7 @@ impl Latest {
     }
 
     pub(crate) fn hear(&self, heard: Leading) {
-        // Looks before it writes: it is told the same with each answer.
+        // Read before writing: nearly every response reports the same leader.
         if self.get() != heard && self.term.fetch_max(heard.term, Ordering::Relaxed) <= heard.term {
             self.node.store(heard.node, Ordering::Relaxed);
         }
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_older_term_is_no_news() {
+    fn older_term_is_ignored() {
         let latest = Latest::default();
         let (first, second) = (Leading { node: 3, term: 5 }, Leading { node: 1, term: 7 });
         latest.hear(first);

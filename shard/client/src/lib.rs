@@ -1,11 +1,11 @@
-//! The async client of nodes: for routers, the command line and whoever else talks to a cluster.
+//! The async client for nodes, used by routers and the command line.
 //!
 //! ```text
 //!   Router ── NodeHandle ──┬─ in this process ──▶ Groups::submit
 //!                          └─ NodeLink: queue ─▶ task ═ one `Requests` frame ═▶ node
-//!                                        ▲──── calls answered ◀═ `Replies` ════╯
-//!   PlacementClient ── one question at a time, follows the leader ──▶ placement group
-//!   MapFollower ── long poll ──▶ any placement replica; publishes maps, never an older one
+//!                                        ▲─── calls completed ◀═ `Replies` ════╯
+//!   PlacementClient ── one request at a time, follows the leader ──▶ placement group
+//!   MapFollower ── long poll ──▶ any placement replica; publishes maps in epoch order
 //! ```
 //!
 //! ```
@@ -14,7 +14,7 @@
 //! # use caucus_client::{LinksOptions, NodeLinks};
 //! # use caucus_peer::{Hello, Peers, PeersOptions, TcpNet};
 //! # use caucus_ring::NodeId;
-//! /// Data groups that answer everything as of revision 7.
+//! /// Data groups that reply to every request at revision 7.
 //! struct Seven;
 //! impl Groups for Seven {
 //!     fn submit(&self, request: Request, reply: ReplyTo) {
@@ -32,13 +32,12 @@
 //! # Ok::<(), caucus_client::CallError>(()) }).unwrap();
 //! ```
 //!
-//! Requests to one node travel together: what gathered while the node's task was not running leaves
-//! in one frame, and that is all the batching there is. A reply finds its caller through the number
-//! that its request carried (`calls.rs`); numbers aren't used twice, so a late reply finds
-//! nobody. An error says whether the node can have received the request: [`CallError::is_unsent`].
+//! Requests that are queued for a node while its task is not running are sent in one frame; there is no other batching.
+//! A reply is matched to its caller by the request's call id (`calls.rs`). Ids are not reused, so a late reply is
+//! dropped. [`CallError::is_unsent`] reports whether the node can have received a failed request.
 //!
-//! Deliberately absent: retries, redirects and deadlines of requests to data groups. They are the
-//! router's, which knows what is safe to send again.
+//! Retries, redirects and deadlines for requests to data groups belong to the router, which knows which requests are
+//! safe to resend.
 
 mod calls;
 mod error;

@@ -1,4 +1,4 @@
-//! The nodes that this process sends requests to, itself included.
+//! Links to the nodes that this process sends requests to, including the local node.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -18,10 +18,10 @@ use crate::calls::Answer;
 use crate::node::{Node, Noted};
 use crate::{CallError, LinksOptions, Progress};
 
-/// The groups in this process are told of the session's progress each time it has got so much further.
+/// Session progress is reported to local groups each time it advances by this many sequence numbers.
 const LOCAL_PROGRESS_STEP: u64 = 64;
 
-/// All nodes that this process talks to. A cheap clone; its tasks end with the last one.
+/// The links to all nodes. Cheap to clone; the link tasks stop when the last clone is dropped.
 #[derive(Clone)]
 pub struct NodeLinks {
     shared: Arc<Shared>,
@@ -59,8 +59,8 @@ impl Remote {
 }
 
 impl NodeLinks {
-    /// Nothing is connected yet. `session` is random and never used again; requests to the node of
-    /// `local` go straight to its groups, with no socket and no encoding.
+    /// Creates the links without connecting. `session` must be random and never reused. Requests to the `local` node go
+    /// directly to its groups, without a socket or encoding.
     pub fn new(
         peers: Arc<Peers>,
         options: LinksOptions,
@@ -88,17 +88,17 @@ impl NodeLinks {
         }
     }
 
-    /// The progress of this process's session; goes out with each frame.
+    /// Returns the session progress of this process, which is sent with every frame.
     pub fn progress(&self) -> &Arc<Progress> {
         &self.shared.progress
     }
 
-    /// The node of this process.
+    /// Returns the id of the local node.
     pub fn local(&self) -> Option<NodeId> {
         self.shared.local.as_ref().map(|(node, _)| *node)
     }
 
-    /// A node by its id and the address of its peer port. Connects only when it is used.
+    /// Returns a handle for the node with this id and peer address. Connects on first use.
     pub fn node(&self, id: NodeId, addr: &str) -> NodeHandle {
         if let Some((node, local)) = &self.shared.local
             && *node == id
@@ -124,18 +124,21 @@ impl NodeLinks {
         NodeHandle(Way::Remote(node))
     }
 
-    /// Closes the links to addresses that don't hold `keep`; their open requests are answered with
+    /// Closes the links to addresses for which `keep` returns false. Their in-flight requests fail with
     /// [`CallError::Broken`].
     pub fn retain(&self, keep: impl Fn(&str) -> bool) {
         self.remote().retain(|addr, _| keep(addr));
     }
 
     fn remote(&self) -> std::sync::MutexGuard<'_, HashMap<String, (Arc<Remote>, DropGuard)>> {
-        self.shared.remote.lock().expect("no panic under this lock")
+        self.shared
+            .remote
+            .lock()
+            .expect("the mutex is not poisoned")
     }
 }
 
-/// The way to one node. A cheap clone.
+/// A handle for sending requests to one node. Cheap to clone.
 #[derive(Clone)]
 pub struct NodeHandle(Way);
 
@@ -146,9 +149,9 @@ enum Way {
 }
 
 impl NodeHandle {
-    /// Sends a request; its [`Request::call`] is chosen here. Never waits: the request is queued, or
-    /// refused with an error that says that it was not sent. The reply is awaited with what is
-    /// returned; dropping that gives the request up, and cancels it if it is a scan.
+    /// Assigns the request's [`Request::call`] and queues it without blocking. An error means that the request was not
+    /// sent. The returned future resolves to the reply; dropping it abandons the request, and cancels the request if it
+    /// is a scan.
     pub fn submit(&self, request: Request) -> Result<Pending, CallError> {
         match &self.0 {
             Way::Local(local) => Ok(local.submit(request)),
@@ -156,7 +159,7 @@ impl NodeHandle {
         }
     }
 
-    /// As [`submit`](Self::submit) for each, and so that they leave together.
+    /// Like [`submit`](Self::submit), but sends the requests as one batch.
     pub fn submit_many(
         &self,
         requests: impl Iterator<Item = Request>,
@@ -194,7 +197,7 @@ impl Local {
         }
         let (sender, answer) = oneshot::channel();
         let reply_to: ReplyTo = Box::new(move |reply| {
-            // The caller may have given up.
+            // The caller may have abandoned the request.
             let _ = sender.send(Ok(reply));
         });
         let mut scan = None;
@@ -210,8 +213,8 @@ impl Local {
     }
 }
 
-/// A request on its way; resolves to its reply.
-#[must_use = "dropping it gives the request up"]
+/// An in-flight request that resolves to its reply.
+#[must_use = "dropping this future abandons the request"]
 pub struct Pending {
     answer: oneshot::Receiver<Answer>,
     from: From,
@@ -246,7 +249,7 @@ impl Future for Pending {
             Err(match from {
                 From::Remote(node, _) | From::RemoteScan(node, _) => node.broken(),
                 From::Local { addr, .. } => CallError::Broken { addr },
-                From::Answered => unreachable!("polled after it was ready"),
+                From::Answered => unreachable!("polled after completion"),
             })
         }))
     }

@@ -1,4 +1,4 @@
-//! The newest cluster map, followed by a long poll.
+//! Follows the latest cluster map by long polling.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,9 +13,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::PlacementClient;
 
-/// The newest cluster map that this process knows. A cheap clone.
+/// The latest cluster map known to this process. Cheap to clone.
 ///
-/// Invariant: the epoch never falls.
+/// Invariant: the epoch never decreases.
 #[derive(Clone)]
 pub struct Maps {
     shared: Arc<Shared>,
@@ -23,9 +23,9 @@ pub struct Maps {
 
 struct Shared {
     map: watch::Sender<Option<Arc<ClusterMap>>>,
-    /// The epoch in `map`, 0 for none: what the hot path looks at.
+    /// The epoch of `map`, or 0 without a map. Read on the hot path.
     epoch: AtomicU64,
-    /// Somebody met an epoch that is newer than ours.
+    /// The highest epoch that a caller has requested with `refresh`.
     wanted: AtomicU64,
     wake: Notify,
 }
@@ -44,22 +44,22 @@ impl Default for Maps {
 }
 
 impl Maps {
-    /// The newest map, if there is one yet.
+    /// Returns the latest map, if any.
     pub fn current(&self) -> Option<Arc<ClusterMap>> {
         self.shared.map.borrow().clone()
     }
 
-    /// The epoch of the newest map; 0 if there is none.
+    /// Returns the epoch of the latest map, or 0 without a map.
     pub fn epoch(&self) -> Epoch {
         Epoch(self.shared.epoch.load(Ordering::Acquire))
     }
 
-    /// Sees every change, or the last of several.
+    /// Subscribes to map changes. Rapid changes are coalesced.
     pub fn subscribe(&self) -> watch::Receiver<Option<Arc<ClusterMap>>> {
         self.shared.map.subscribe()
     }
 
-    /// Asks for a map of at least this epoch, because somebody has acted on it. Returns at once.
+    /// Requests a map of at least this epoch, which is known to exist. Does not wait.
     pub fn refresh(&self, at_least: Epoch) {
         if self.epoch() < at_least {
             self.shared.wanted.fetch_max(at_least.0, Ordering::Relaxed);
@@ -72,11 +72,11 @@ impl Maps {
         let mut maps = self.subscribe();
         let reached =
             |map: &Option<Arc<ClusterMap>>| map.as_ref().is_some_and(|map| map.epoch() >= at_least);
-        // Fails only when the sender is gone, and `self` holds it.
+        // Fails only if the sender is dropped, and `self` holds the sender.
         let _ = maps.wait_for(reached).await;
     }
 
-    /// Makes a map known; ignored unless it is newer.
+    /// Publishes a map if it is newer than the current one.
     pub fn publish(&self, map: Arc<ClusterMap>) {
         self.shared.map.send_if_modified(|current| {
             let newer = current
@@ -95,15 +95,15 @@ impl Maps {
     }
 }
 
-/// Settings of the map follower.
+/// Options of the map follower.
 #[derive(Debug, Clone)]
 pub struct MapFollowerOptions {
-    /// The time for which a replica may hold a question while there is nothing new. One that lags, or isn't a member any more and
-    /// has yet to hear of that, hides newer maps for so long.
+    /// The long-poll timeout. A replica that lags, or does not yet know of its removal, can hide newer maps for this
+    /// long.
     pub poll: Duration,
-    /// The same while a newer map is known to exist: a replica that lags is left soon.
+    /// The long-poll timeout while a newer map is known to exist, so that a lagging replica is skipped quickly.
     pub poll_when_behind: Duration,
-    /// Between two questions that brought nothing.
+    /// The delay after a poll that returned nothing new.
     pub pause: Duration,
 }
 
@@ -117,7 +117,7 @@ impl Default for MapFollowerOptions {
     }
 }
 
-/// Keeps [`Maps`] current.
+/// Keeps [`Maps`] up to date.
 pub struct MapFollower {
     placement: PlacementClient,
     options: MapFollowerOptions,
@@ -125,7 +125,7 @@ pub struct MapFollower {
 }
 
 impl MapFollower {
-    /// Publishes to `maps`.
+    /// Creates a follower that publishes to `maps`.
     pub fn new(placement: PlacementClient, options: MapFollowerOptions, maps: Maps) -> MapFollower {
         MapFollower {
             placement,
@@ -134,7 +134,7 @@ impl MapFollower {
         }
     }
 
-    /// Follows until `shutdown`.
+    /// Polls for maps until `shutdown`.
     pub async fn run(self, shutdown: CancellationToken) {
         shutdown.run_until_cancelled(self.follow()).await;
     }
@@ -150,13 +150,13 @@ impl MapFollower {
             if news {
                 continue;
             }
-            // Also after a map that wasn't new: the next replica may be ahead of this one.
+            // Rotate after a stale map too: the next replica may be ahead of this one.
             turn = turn.wrapping_add(1);
             sleep(self.options.pause).await;
         }
     }
 
-    /// One question to one replica; whether it brought a newer map, or a later leader of its group.
+    /// Polls one replica. Returns whether it reported a newer map or a later placement leader.
     async fn ask(&self, addr: &str) -> bool {
         let poll = if self.maps.is_behind() {
             self.options.poll_when_behind
@@ -169,7 +169,7 @@ impl MapFollower {
             wait_ms: poll.as_millis() as u32,
             term: known.term + 1,
         });
-        // The replica's own clock ends the wait; this much later it is taken for lost.
+        // The replica ends the poll by its own clock. After this margin the request counts as lost.
         let limit = poll + Duration::from_secs(2);
         let answer = tokio::select! {
             answer = self.placement.ask_replica(addr, question, limit) => answer,
@@ -180,11 +180,11 @@ impl MapFollower {
                 self.take(addr, &map) || self.placement.leading().term > known.term
             }
             Ok(_) => {
-                tracing::warn!(addr, "answered another question than for the cluster map");
+                tracing::warn!(addr, "unexpected response to a cluster map request");
                 false
             }
             Err(error) => {
-                tracing::debug!(addr, %error, "no cluster map");
+                tracing::debug!(addr, %error, "failed to fetch the cluster map");
                 false
             }
         }
@@ -197,7 +197,7 @@ impl MapFollower {
         let map = match ClusterMap::decode(&map.map) {
             Ok(map) => Arc::new(map),
             Err(error) => {
-                tracing::error!(addr, %error, "a cluster map that cannot be used");
+                tracing::error!(addr, %error, "failed to decode the cluster map");
                 return false;
             }
         };
@@ -205,7 +205,7 @@ impl MapFollower {
         let nodes = replicas.filter_map(|replica| map.node(replica.node));
         self.placement
             .learn(nodes.map(|node| node.peer_address.as_str()));
-        tracing::info!(epoch = map.epoch().0, "a new cluster map");
+        tracing::info!(epoch = map.epoch().0, "received a new cluster map");
         self.maps.publish(map);
         true
     }

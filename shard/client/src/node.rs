@@ -1,13 +1,12 @@
-//! One node on the other side of a socket: a queue, a task that sends what gathered, a reader that
-//! hands out replies.
+//! The link to one remote node: a request queue, a task that sends batches, and a reader that dispatches replies.
 //!
 //! ```text
 //!   submit ─▶ queue ─wake─▶ task ─▶ `Requests` frame ═▶ node
 //!   Pending ◀── calls ◀── reader ◀═ `Replies` frame ════╯
 //! ```
 //!
-//! Invariant: every request in `queue` is younger than every one that was sent on the link, and is in
-//! `calls` unless its caller gave up. So when a link ends, what is not in the queue was (perhaps) sent.
+//! Invariant: every request in `queue` is newer than every request sent on the link, and is in `calls` unless its
+//! caller abandoned it. When a link closes, any call that is not in the queue may have been sent.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,10 +24,10 @@ use tokio_util::sync::CancellationToken;
 use crate::calls::{Answer, Calls};
 use crate::{CallError, LinksOptions, Progress};
 
-/// A frame is closed when it has grown to this.
+/// The target frame size. A frame is closed once it reaches this size.
 const FRAME_BYTES_AIM: usize = 256 << 10;
 
-/// A queue that a burst has grown beyond this is given back to the allocator.
+/// The maximum queue capacity that is kept after a burst.
 const QUEUE_KEPT: usize = 4096;
 
 pub(crate) struct Node {
@@ -37,7 +36,7 @@ pub(crate) struct Node {
     progress: Arc<Progress>,
     state: Mutex<State>,
     wake: Notify,
-    /// Counts arriving frames: how the task sees that the node is alive.
+    /// The number of frames received. The sender task uses it to detect a dead node.
     heard: AtomicU64,
 }
 
@@ -45,15 +44,15 @@ pub(crate) struct Node {
 struct State {
     calls: Calls,
     queue: Vec<Request>,
-    /// Scans whose callers gave up; the next frame cancels them.
+    /// Scans that their callers abandoned. The next frame cancels them.
     cancelled: Vec<u64>,
-    /// After a failed attempt to connect: until when requests fail at once, and why.
+    /// After a failed connection attempt: the time until which requests fail fast, and the error.
     down: Option<(Instant, Arc<str>)>,
-    /// The task has ended; nothing will be sent any more.
+    /// Whether the sender task has stopped.
     stopped: bool,
 }
 
-/// A noted request: where its answer will arrive.
+/// A queued request and the receiver of its reply.
 pub(crate) struct Noted {
     pub(crate) call: u64,
     pub(crate) answer: oneshot::Receiver<Answer>,
@@ -112,10 +111,10 @@ impl Node {
         if state.stopped {
             return Err(CallError::Unreachable {
                 addr: self.addr.clone(),
-                reason: "no longer a node of the cluster".into(),
+                reason: "the node is no longer a member of the cluster".into(),
             });
         }
-        // The queue can be longer than the open calls: it also holds those whose callers gave up.
+        // The queue also holds abandoned requests, so it can be longer than the call table.
         if state.calls.open() >= self.options.open_requests_max
             || state.queue.len() >= self.options.open_requests_max
             || state.calls.bytes() + bytes > self.options.open_bytes_max
@@ -131,12 +130,12 @@ impl Node {
         Ok(Noted { call, answer })
     }
 
-    /// The caller gave up; a reply that still comes finds nobody.
+    /// Abandons a call. A late reply is dropped.
     pub(crate) fn forget(&self, call: u64) {
         self.lock().calls.remove(call);
     }
 
-    /// As [`forget`](Self::forget), and the node is told to stop.
+    /// Like [`forget`](Self::forget), but also cancels the request on the node.
     pub(crate) fn cancel(&self, call: u64) {
         let mut state = self.lock();
         let was_open = state.calls.remove(call).is_some();
@@ -154,7 +153,7 @@ impl Node {
         }
     }
 
-    /// Sends until `stop`.
+    /// Sends requests until `stop` is cancelled.
     pub(crate) async fn run(self: Arc<Node>, peer: Arc<Peer>, stop: CancellationToken) {
         stop.run_until_cancelled(self.connect_and_send(&peer)).await;
         let everything = {
@@ -184,7 +183,7 @@ impl Node {
         }
     }
 
-    /// Sends what is queued on one link until that ends.
+    /// Sends queued requests on one link until the link closes.
     async fn send_on(&self, link: &Link) {
         let gone = link.gone();
         tokio::pin!(gone);
@@ -195,8 +194,8 @@ impl Node {
         let mut requests = Vec::new();
         let mut buffer = BytesMut::new();
         loop {
-            // Tasks that are ready to run may be about to queue requests too: letting them go first
-            // makes frames larger under load and costs nothing when the process is idle.
+            // Yield so that runnable tasks can queue their requests first. This makes frames larger under load and
+            // costs nothing when the process is idle.
             tokio::task::yield_now().await;
             while let Some(cancelled) = self.take(&mut requests) {
                 silence.sent();
@@ -213,7 +212,7 @@ impl Node {
                 _ = ticks.tick() => {
                     let heard = self.heard.load(Ordering::Relaxed);
                     if silence.is_longer_than(self.options.silence_max, heard) {
-                        tracing::warn!(addr = %self.addr, "a node is silent, closing its link");
+                        tracing::warn!(addr = %self.addr, "node is unresponsive; closing its link");
                         return;
                     }
                     // A reply to one request says nothing about the others.
@@ -228,8 +227,8 @@ impl Node {
         }
     }
 
-    /// A request for a group that does not exist. A live node of any release refuses it at once, however slow its other
-    /// requests are. The reply matches no call.
+    /// Builds a ping: a request for a group that does not exist. A live node of any release rejects it immediately,
+    /// however slow its other requests are. The reply matches no call.
     fn ping(&self, buffer: &mut BytesMut) -> Frame {
         let ping = Request {
             call: u64::MAX,
@@ -240,7 +239,7 @@ impl Node {
         self.close_frame(buffer)
     }
 
-    /// Takes the queue and returns the calls to cancel; `None`: there is nothing to send.
+    /// Takes the queued requests and returns the calls to cancel, or `None` if there is nothing to send.
     fn take(&self, requests: &mut Vec<Request>) -> Option<Vec<u64>> {
         requests.clear();
         if requests.capacity() > QUEUE_KEPT {
@@ -272,13 +271,13 @@ impl Node {
         frames
     }
 
-    /// The fields of a `Requests` message, one after the other, are its encoding.
+    /// Finishes a frame. The concatenated fields in `buffer` are a valid `Requests` message.
     fn close_frame(&self, buffer: &mut BytesMut) -> Frame {
         message::encode(2, &self.progress.message(), buffer);
         Frame::new(Service::Shard, 0, buffer.split().freeze())
     }
 
-    /// The link ended: whatever is not in the queue may have been received.
+    /// Fails all calls that are not in the queue after the link closed. The node may have received them.
     fn fail_sent(&self) {
         let sent = {
             let mut state = self.lock();
@@ -290,7 +289,7 @@ impl Node {
         }
     }
 
-    /// No connection: what waits for one was certainly not received.
+    /// Fails all queued calls after a failed connection attempt. The node has not received them.
     fn fail_queued(&self, reason: Arc<str>) {
         let failed: Vec<_> = {
             let mut state = self.lock();
@@ -321,14 +320,14 @@ impl Node {
             }
         }
         for (waiting, reply) in answered {
-            // The caller may be giving up in this moment.
+            // The caller may be abandoning the request concurrently.
             let _ = waiting.send(Ok(reply));
         }
         Ok(())
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic under this lock")
+        self.state.lock().expect("the mutex is not poisoned")
     }
 }
 
@@ -336,18 +335,18 @@ impl Handler for Node {
     fn frame(&self, link: &Arc<Link>, frame: Frame) {
         self.heard.fetch_add(1, Ordering::Relaxed);
         if Service::from_number(frame.service) != Some(Service::Shard) {
-            tracing::warn!(addr = %self.addr, service = frame.service, "an unexpected frame");
+            tracing::warn!(addr = %self.addr, service = frame.service, "received an unexpected frame");
             return;
         }
         if let Err(error) = self.answer(frame.body) {
-            // Some caller would wait in vain for the reply that is in there.
-            tracing::warn!(addr = %self.addr, %error, "replies that cannot be read");
+            // Close the link, or the callers of these replies would wait forever.
+            tracing::warn!(addr = %self.addr, %error, "failed to decode replies");
             link.close();
         }
     }
 }
 
-/// Notices a node that takes requests and answers neither them nor pings: TCP alone would not for minutes.
+/// Detects a node that accepts requests but responds to neither requests nor pings. TCP alone would take minutes.
 struct Silence {
     heard: u64,
     sent: bool,
@@ -377,7 +376,7 @@ impl Silence {
     }
 }
 
-/// The size of a request's variable parts.
+/// Returns the size of a request, including its variable-length fields.
 fn payload_bytes(request: &Request) -> usize {
     use caucus_api::RequestBody;
     let body = match &request.body {

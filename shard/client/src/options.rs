@@ -1,17 +1,17 @@
-//! Settings.
+//! Client options.
 
 use std::time::Duration;
 
-/// Settings of the links to nodes; the limits are for each node.
+/// Options of the links to nodes. Limits apply per node.
 #[derive(Debug, Clone)]
 pub struct LinksOptions {
-    /// Requests that may be open at a time.
+    /// The maximum number of in-flight requests.
     pub open_requests_max: usize,
-    /// The size that the open requests may have together.
+    /// The maximum total size of in-flight requests.
     pub open_bytes_max: usize,
-    /// After a failed attempt to connect, requests fail at once for this long.
+    /// How long requests fail fast after a failed connection attempt.
     pub retry_after: Duration,
-    /// A node that was sent requests and answers neither them nor pings for this long loses its link.
+    /// How long a node may leave requests and pings without a response before its link is closed.
     pub silence_max: Duration,
 }
 

@@ -1,4 +1,4 @@
-//! Questions to the placement group: finds its leader and stays with it.
+//! The placement group client, which discovers and caches the leader.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -15,12 +15,12 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::PlacementError;
 use crate::leading::{Latest, Leading};
 
-/// Settings of the placement client.
+/// Options of the placement client.
 #[derive(Debug, Clone)]
 pub struct PlacementOptions {
-    /// A replica that hasn't answered for this long is left for the next.
+    /// How long to wait for one replica before trying the next.
     pub attempt_timeout: Duration,
-    /// The pause after all replicas were asked in vain.
+    /// The backoff after all replicas have failed.
     pub pause: Duration,
 }
 
@@ -33,7 +33,7 @@ impl Default for PlacementOptions {
     }
 }
 
-/// Asks the placement group. A cheap clone; all clones know the same leader.
+/// A client of the placement group. Cheap to clone; all clones share the cached leader.
 #[derive(Clone)]
 pub struct PlacementClient {
     shared: Arc<Shared>,
@@ -42,7 +42,7 @@ pub struct PlacementClient {
 struct Shared {
     peers: Arc<Peers>,
     options: PlacementOptions,
-    /// Configured: asked also when the map names others, which may all be gone.
+    /// The configured addresses. They are tried even when the map lists other replicas, which may all be gone.
     seeds: Vec<String>,
     known: Mutex<Known>,
     leading: Latest,
@@ -51,22 +51,22 @@ struct Shared {
 
 #[derive(Default)]
 struct Known {
-    /// Replicas of the placement group by the cluster map, then the seeds; no address twice.
+    /// The placement replicas in the cluster map followed by the seeds, without duplicates.
     addrs: Arc<Vec<String>>,
     leader: Option<String>,
-    /// The replica to ask first if no leader is known, counted round `addrs`.
+    /// The index, modulo the length of `addrs`, of the replica to try first when no leader is known.
     first: usize,
 }
 
-/// The state of a search for an answer.
+/// The state of one request across its attempts.
 struct Search {
-    /// The replica that hasn't answered yet.
+    /// The replica whose response is pending.
     asking: Option<String>,
-    /// The end of the last attempt.
+    /// The error of the last attempt.
     last: String,
 }
 
-/// A replica's word to one question.
+/// The result of one attempt on one replica.
 enum Said {
     Answer(Box<PlacementResponseBody>),
     Final(PlacementError),
@@ -74,15 +74,16 @@ enum Said {
         leader: Option<String>,
     },
     Again(String),
-    /// It belongs to another cluster.
+    /// The node belongs to another cluster.
     Stranger(String),
 }
 
-/// A node without a replica names one, which names the leader.
+/// The minimum number of redirects to follow: a node without a replica redirects to a replica, which redirects to the
+/// leader.
 const DETOURS_MIN: usize = 2;
 
 impl PlacementClient {
-    /// `seeds` are addresses of peer ports of nodes with the placement role; one that is right will do.
+    /// Creates a client. `seeds` are the peer addresses of nodes with the placement role; one valid seed is enough.
     pub fn new(
         peers: Arc<Peers>,
         options: PlacementOptions,
@@ -102,13 +103,13 @@ impl PlacementClient {
         client
     }
 
-    /// From now on each question to the oracle takes along what `backer` says when it is asked: the word of this node's own
-    /// replica, which saves the oracle a round. The first one stays.
+    /// Attaches the result of `backer` to every later oracle request. This confirmation from the local placement
+    /// replica saves the oracle a quorum round. Only the first call has an effect.
     pub fn back_by(&self, backer: impl Fn() -> Option<Backing> + Send + Sync + 'static) {
         self.shared.backer.get_or_init(|| Box::new(backer));
     }
 
-    /// Asks the leader, wherever it is, until `deadline`.
+    /// Sends a request to the leader, following redirects and retrying until `deadline`.
     pub async fn ask(
         &self,
         mut body: PlacementRequestBody,
@@ -122,23 +123,24 @@ impl PlacementClient {
         let question = Bytes::from(Request { body: Some(body) }.encode_to_vec());
         let mut search = Search {
             asking: None,
-            last: "it has no known address".to_owned(),
+            last: "no address is known".to_owned(),
         };
         let searching = self.search(question, &mut search);
         let searched = timeout_at(deadline, searching).await;
         searched.unwrap_or_else(|_| {
-            // Who was being asked is silent. Had it kept the lead in our mind, the next question, if that has as
-            // little time, would wait for it too, and so would all that follow.
+            // The replica did not respond. If it stayed the cached leader, every later request with an equally short
+            // deadline would also time out on it.
             let mut known = self.known();
             known.leader = None;
             known.first = known.first.wrapping_add(1);
-            let asking = search.asking.map(|addr| format!("{addr} did not answer"));
+            let asking = search.asking.map(|addr| format!("{addr} did not respond"));
             let last = asking.unwrap_or(search.last);
             Err(PlacementError::Unavailable { last })
         })
     }
 
-    /// Asks one replica, once. For what every replica answers; a node without one may name another.
+    /// Sends a request that any replica can serve to one replica, without retries. A node without a replica may
+    /// redirect it.
     pub async fn ask_replica(
         &self,
         addr: &str,
@@ -147,7 +149,7 @@ impl PlacementClient {
     ) -> Result<PlacementResponseBody, PlacementError> {
         let question = Bytes::from(Request { body: Some(body) }.encode_to_vec());
         let mut said = self.ask_once(addr, question.clone(), limit).await;
-        // A seed that has no replica itself names one.
+        // A seed without a replica redirects to a node that has one.
         if let Said::NotLeader {
             leader: Some(named),
         } = &said
@@ -164,23 +166,22 @@ impl PlacementClient {
         }
     }
 
-    /// The leader of the group: the latest that any of its replicas has said to this client, or
-    /// [`hear`](Self::hear) was told.
+    /// Returns the latest leader that a replica has reported or that was passed to [`hear`](Self::hear).
     pub fn leading(&self) -> Leading {
         self.shared.leading.get()
     }
 
-    /// Notes a leader that was heard of otherwise.
+    /// Records a leader that was discovered elsewhere.
     pub fn hear(&self, leading: Leading) {
         self.shared.leading.hear(leading);
     }
 
-    /// The replicas' addresses, as far as known.
+    /// Returns the known replica addresses.
     pub fn addrs(&self) -> Arc<Vec<String>> {
         self.known().addrs.clone()
     }
 
-    /// Learns where the replicas are from a cluster map.
+    /// Updates the replica addresses from a cluster map.
     pub fn learn<'a>(&self, replicas: impl Iterator<Item = &'a str>) {
         let mut addrs: Vec<String> = replicas.map(str::to_owned).collect();
         for seed in &self.shared.seeds {
@@ -191,7 +192,7 @@ impl PlacementClient {
         self.known().addrs = Arc::new(addrs);
     }
 
-    /// Goes round the replicas, first to the known leader and wherever one is named.
+    /// Tries the known leader and then each replica in turn, following redirects.
     async fn search(
         &self,
         question: Bytes,
@@ -203,7 +204,7 @@ impl PlacementClient {
                 let known = self.known();
                 (known.addrs.clone(), known.leader.clone(), known.first)
             };
-            // Two replicas that name each other must not keep us from the third.
+            // Limit redirects, so that two replicas that redirect to each other cannot hide the third.
             let mut detours = addrs.len().max(DETOURS_MIN);
             let mut strangers = BTreeSet::new();
             let first = first % addrs.len().max(1);
@@ -218,7 +219,7 @@ impl PlacementClient {
                     }
                     Said::Final(error) => return Err(error),
                     Said::NotLeader { leader } => {
-                        search.last = format!("{addr} does not lead the group");
+                        search.last = format!("{addr} is not the leader");
                         if detours > 0 {
                             named = leader.filter(|leader| leader != addr);
                             detours -= 1;
@@ -233,7 +234,8 @@ impl PlacementClient {
                 search.asking = None;
                 self.known().leader = None;
             }
-            // One of them may be lost among strangers. If most seem so, or all that were named to us, it is us.
+            // A single address may point into another cluster. If most addresses or all seeds do, this node is the one
+            // in the wrong cluster.
             let mut seeds = self.shared.seeds.iter();
             let all_seeds = seeds.len() > 0 && seeds.all(|seed| strangers.contains(seed));
             if all_seeds || 2 * strangers.len() > addrs.len() {
@@ -257,7 +259,9 @@ impl PlacementClient {
         let answer = match Response::decode(answer) {
             Ok(answer) => answer,
             Err(error) => {
-                return Said::Again(format!("{addr} answered what cannot be read: {error}"));
+                return Said::Again(format!(
+                    "failed to decode the response from {addr}: {error}"
+                ));
             }
         };
         if let Some(told) = answer.leading {
@@ -269,7 +273,7 @@ impl PlacementClient {
         let error = match answer.body {
             Some(PlacementResponseBody::Error(error)) => error,
             Some(answer) => return Said::Answer(Box::new(answer)),
-            None => return Said::Again(format!("{addr} answered nothing")),
+            None => return Said::Again(format!("{addr} sent an empty response")),
         };
         match error.code() {
             Code::NotLeader => Said::NotLeader {
@@ -284,6 +288,6 @@ impl PlacementClient {
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
-        self.shared.known.lock().expect("no panic under this lock")
+        self.shared.known.lock().expect("the mutex is not poisoned")
     }
 }

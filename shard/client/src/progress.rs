@@ -1,12 +1,11 @@
-//! The progress of this process's session, shared between those who finish requests and those who
-//! send.
+//! The session progress of this process, shared between the tasks that finish requests and the tasks that send them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use caucus_api::shard::SessionProgress;
 
-/// The session's watermark: all its sequences below `finished_below` are finished and will never be
-/// sent again. It only rises, so a reader that sees an old value says too little and never too much.
+/// The session's watermark: all sequence numbers below `finished_below` are finished and will never be resent. The
+/// watermark only increases, so a stale read is safe.
 #[derive(Debug)]
 pub struct Progress {
     session: u64,
@@ -15,7 +14,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// The start of a session; `session` is random and never used again.
+    /// Starts a session. `session` must be random and never reused.
     pub fn new(session: u64) -> Progress {
         Progress {
             session,
@@ -24,14 +23,14 @@ impl Progress {
         }
     }
 
-    /// The session's number.
+    /// Returns the session id.
     pub fn session(&self) -> u64 {
         self.session
     }
 
     /// Raises the watermark.
     pub fn raise(&self, finished_below: u64, stamp: u64) {
-        // A plain load first: most requests finish out of order and raise nothing.
+        // Load first: most requests finish out of order and do not raise the watermark.
         if self.finished_below.load(Ordering::Relaxed) < finished_below {
             self.finished_below
                 .fetch_max(finished_below, Ordering::Relaxed);
@@ -41,12 +40,12 @@ impl Progress {
         }
     }
 
-    /// The watermark.
+    /// Returns the watermark.
     pub fn finished_below(&self) -> u64 {
         self.finished_below.load(Ordering::Relaxed)
     }
 
-    /// As it is told to nodes.
+    /// Returns the progress message that is sent to nodes.
     pub fn message(&self) -> SessionProgress {
         SessionProgress {
             session: self.session,

@@ -1,4 +1,4 @@
-//! Users and roles, as this node knows them.
+//! This node's cache of users and roles.
 
 use std::collections::HashMap;
 use std::sync::{Arc, RwLock};
@@ -15,19 +15,19 @@ use tokio_util::sync::CancellationToken;
 
 use crate::PlacementError;
 
-/// Between two questions that brought nothing.
+/// The delay after a poll that returned nothing new.
 const PAUSE: Duration = Duration::from_millis(100);
-/// A question is open for so long when there is nothing new: shorter than who asks is patient.
+/// The long-poll timeout. It is shorter than the client's request timeout.
 const WAIT: Duration = Duration::from_millis(700);
 
-/// Asks the leader of the placement group for what has changed since a version; the encoded [`News`]. It may wait for so long until
-/// there is something.
+/// Fetches the changes since a version from the placement leader, as encoded [`News`]. The duration is the long-poll
+/// timeout.
 pub type AskAccounts =
     Arc<dyn Fn(u64, Duration) -> BoxFuture<'static, Result<Bytes, PlacementError>> + Send + Sync>;
 
-/// The newest users and roles that this process knows. A cheap clone.
+/// The latest users and roles known to this process. Cheap to clone.
 ///
-/// Invariant: the version never falls, and before the placement group has answered once nobody has any rights.
+/// Invariant: the version never decreases, and no user has any permission before the placement group's first response.
 #[derive(Clone)]
 pub struct Roster {
     shared: Arc<Shared>,
@@ -35,16 +35,16 @@ pub struct Roster {
 
 struct Shared {
     known: ArcSwapOption<Known>,
-    /// The highest version that somebody has told of.
+    /// The highest version known to exist.
     told: watch::Sender<u64>,
     source: Option<AskAccounts>,
-    /// When the last answer was asked for that somebody needed at once; held while one is under way.
+    /// The start time of the last successful on-demand refresh. Locked while a refresh is in flight.
     asked: Mutex<Option<Instant>>,
-    /// Held while another version is taken over.
+    /// Held while a new version is installed.
     taking: std::sync::Mutex<()>,
 }
 
-/// Users and roles of a version, with what users may do as soon as somebody wants to know.
+/// The users and roles of one version, with lazily computed permissions.
 #[derive(Debug, Default)]
 pub struct Known {
     accounts: Accounts,
@@ -52,32 +52,32 @@ pub struct Known {
 }
 
 impl Known {
-    /// Users and roles.
+    /// Returns the users and roles.
     pub fn accounts(&self) -> &Accounts {
         &self.accounts
     }
 
-    /// What a user may do; `None`: there is no such user.
+    /// Returns a user's permissions, or `None` if the user does not exist.
     pub fn rights(&self, user: &str) -> Option<Arc<Rights>> {
-        let known = self.rights.read().expect("no panic under this lock");
+        let known = self.rights.read().expect("the lock is not poisoned");
         if let Some(rights) = known.get(user) {
             return Some(rights.clone());
         }
         drop(known);
         let rights = Arc::new(self.accounts.rights(user)?);
-        let mut known = self.rights.write().expect("no panic under this lock");
+        let mut known = self.rights.write().expect("the lock is not poisoned");
         known.insert(user.into(), rights.clone());
         Some(rights)
     }
 }
 
 impl Roster {
-    /// Hears from the placement group; somebody has to [`run`](Self::run) it.
+    /// Creates a cache that loads from the placement group. The caller must [`run`](Self::run) it.
     pub fn new(source: AskAccounts) -> Roster {
         Roster::with(None, Some(source))
     }
 
-    /// Of a store that has no users, and never will.
+    /// Creates a cache for a store that never has users.
     pub fn without_users() -> Roster {
         Roster::with(Some(Arc::default()), None)
     }
@@ -94,12 +94,12 @@ impl Roster {
         }
     }
 
-    /// What is known; nothing until the placement group has answered once.
+    /// Returns the cached version, or `None` before the placement group's first response.
     pub fn now(&self) -> Guard<Option<Arc<Known>>> {
         self.shared.known.load()
     }
 
-    /// Notes that there is a version; it is asked for soon.
+    /// Records that a version exists, so that it is fetched soon.
     pub fn hear(&self, version: u64) {
         self.shared.told.send_if_modified(|told| {
             let is_newer = *told < version;
@@ -108,7 +108,7 @@ impl Roster {
         });
     }
 
-    /// Brings it to what was so at this call; `false`: the placement group doesn't answer in time.
+    /// Brings the cache up to date as of this call. Returns `false` if the placement group does not respond in time.
     pub async fn refresh(&self, deadline: Instant) -> bool {
         let called = Instant::now();
         let Some(source) = &self.shared.source else {
@@ -117,7 +117,8 @@ impl Roster {
         let Ok(mut asked) = timeout_at(deadline, self.shared.asked.lock()).await else {
             return false;
         };
-        // Somebody else has asked since: many may be refused at the same time.
+        // A concurrent refresh started after this call. Many requests can be denied at once, and they share one
+        // refresh.
         if asked.is_some_and(|asked| asked >= called) {
             return true;
         }
@@ -130,25 +131,29 @@ impl Roster {
         is_answered
     }
 
-    /// `false`: no answer came.
+    /// Fetches changes once. Returns `false` if the request failed.
     async fn ask(&self, source: &AskAccounts, wait: Duration) -> bool {
         let known = self.shared.known.load_full();
         let version = known.map_or(0, |known| known.accounts.version());
         match source(version, wait).await {
             Ok(news) => self.take(News::decode(news).unwrap_or_default()),
-            // Its leader has a release that has no users, so there are none.
+            // The leader runs a release without user support, so no users exist.
             Err(PlacementError::Invalid(_)) if version == 0 => self.take(News::default()),
             Err(error) => {
-                tracing::debug!(%error, "no news of users and roles");
+                tracing::debug!(%error, "failed to fetch users and roles");
                 return false;
             }
         }
         true
     }
 
-    /// Takes over what is newer. News tell all that has changed since a version that was known, or more.
+    /// Installs an update if it is newer. An update contains at least all changes since a cached version.
     fn take(&self, news: News) {
-        let _taking = self.shared.taking.lock().expect("no panic under this lock");
+        let _taking = self
+            .shared
+            .taking
+            .lock()
+            .expect("the mutex is not poisoned");
         let before = self.shared.known.load_full();
         if before
             .as_ref()
@@ -165,7 +170,7 @@ impl Roster {
         self.shared.known.store(Some(Arc::new(known)));
     }
 
-    /// Keeps it current until `shutdown`.
+    /// Keeps the cache up to date until `shutdown`.
     pub async fn run(self, shutdown: CancellationToken) {
         shutdown.run_until_cancelled(self.follow()).await;
     }
@@ -179,14 +184,14 @@ impl Roster {
             let version = |known: &Arc<Known>| known.accounts.version();
             let before = self.now().as_ref().map(version);
             let wait = before.map_or(Duration::ZERO, |_| WAIT);
-            // Where there never was a user, nobody has to ask all the time: it is told of the first.
+            // A cluster that never had a user needs no polling: the node is notified of the first version.
             if before == Some(0) && told.wait_for(|told| *told > 0).await.is_err() {
                 return;
             }
             let begun = Instant::now();
             let is_answered = self.ask(source, wait).await;
             let is_news = is_answered && self.now().as_ref().map(version) != before;
-            // Also after an answer that should have come later.
+            // Also back off if the long poll returned early without changes.
             if !is_news && begun.elapsed() < wait.max(PAUSE) {
                 sleep(PAUSE).await;
             }
@@ -213,7 +218,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_is_known_before_the_first_answer_and_everybody_after_news() {
+    async fn cache_is_empty_until_the_first_response_and_then_follows_updates() {
         let accounts = Arc::new(Mutex::new(Accounts::default()));
         let source = accounts.clone();
         let roster = Roster::new(Arc::new(move |since, _wait| {

@@ -1,4 +1,4 @@
-//! Links to nodes, against a real peer port.
+//! Tests of node links against a real peer port.
 
 mod support;
 
@@ -36,7 +36,7 @@ fn requests(frame: &Frame) -> Requests {
     Requests::decode(frame.body.clone()).unwrap()
 }
 
-/// Answers with revisions, to see which reply came where.
+/// Builds replies whose revisions identify them.
 fn replies(answers: impl IntoIterator<Item = (u64, u64)>) -> Frame {
     let replies = answers
         .into_iter()
@@ -59,7 +59,7 @@ fn node(links: &NodeLinks, server: &Server) -> NodeHandle {
 }
 
 #[tokio::test]
-async fn waiting_requests_leave_in_one_frame_and_replies_find_their_callers() {
+async fn queued_requests_share_a_frame_and_replies_reach_their_callers() {
     let mut server = Server::start().await;
     let links = links(LinksOptions::default());
     links.progress().raise(9, 4);
@@ -81,7 +81,7 @@ async fn waiting_requests_leave_in_one_frame_and_replies_find_their_callers() {
         assert_eq!(key_of(request), format!("k{n}").as_bytes());
     }
 
-    // The last first, in two frames; and one that nobody asked for.
+    // Reply in reverse order, in two frames, with one unsolicited reply.
     let calls: Vec<u64> = frame.requests.iter().map(|r| r.call).collect();
     let numbered = calls.iter().enumerate().map(|(n, call)| (*call, n as u64));
     let mut answers: Vec<_> = numbered.rev().collect();
@@ -95,7 +95,7 @@ async fn waiting_requests_leave_in_one_frame_and_replies_find_their_callers() {
 }
 
 #[tokio::test]
-async fn a_batch_leaves_together() {
+async fn batch_is_sent_in_one_frame() {
     let mut server = Server::start().await;
     let links = links(LinksOptions::default());
     let node = node(&links, &server);
@@ -112,7 +112,7 @@ async fn a_batch_leaves_together() {
 }
 
 #[tokio::test]
-async fn a_broken_link_fails_its_requests_and_the_next_one_connects_again() {
+async fn broken_link_fails_its_requests_and_the_next_request_reconnects() {
     let mut server = Server::start().await;
     let links = links(LinksOptions::default());
     let node = node(&links, &server);
@@ -133,7 +133,7 @@ async fn a_broken_link_fails_its_requests_and_the_next_one_connects_again() {
 }
 
 #[tokio::test]
-async fn replies_that_cannot_be_read_break_the_link() {
+async fn undecodable_replies_close_the_link() {
     let mut server = Server::start().await;
     let links = links(LinksOptions::default());
     let pending = node(&links, &server).submit(get("a")).unwrap();
@@ -145,7 +145,7 @@ async fn replies_that_cannot_be_read_break_the_link() {
 }
 
 #[tokio::test]
-async fn an_unreachable_node_has_certainly_received_nothing() {
+async fn request_to_an_unreachable_node_is_unsent() {
     let server = Server::start().await;
     let links = links(LinksOptions::default());
     let node = node(&links, &server);
@@ -153,7 +153,7 @@ async fn an_unreachable_node_has_certainly_received_nothing() {
     let error = node.submit(get("a")).unwrap().await.unwrap_err();
     assert!(matches!(error, CallError::Unreachable { .. }), "{error}");
     assert!(error.is_unsent());
-    // For a while nobody waits for another attempt.
+    // Requests fail fast during the backoff.
     let Err(error) = node.submit(get("b")) else {
         panic!("submitted to a node that was just unreachable");
     };
@@ -161,7 +161,7 @@ async fn an_unreachable_node_has_certainly_received_nothing() {
 }
 
 #[tokio::test]
-async fn open_requests_are_bounded_and_giving_up_makes_room() {
+async fn in_flight_requests_are_bounded_and_abandoning_frees_a_slot() {
     let mut server = Server::start().await;
     let links = links(LinksOptions {
         open_requests_max: 2,
@@ -177,8 +177,8 @@ async fn open_requests_are_bounded_and_giving_up_makes_room() {
     let third = node.submit(get("c")).unwrap();
     let (_, frame) = server.next().await;
     let third_call = requests(&frame).requests[0].call;
-    assert!(!calls.contains(&third_call), "numbers are not used again");
-    // The reply to what was given up comes first, and is nobody's.
+    assert!(!calls.contains(&third_call), "call ids must not be reused");
+    // The reply to the abandoned request arrives first and is dropped.
     link.send_now(replies([(calls[1], 1), (third_call, 2), (calls[0], 3)]))
         .unwrap();
     assert_eq!(third.await.unwrap().revision, 2);
@@ -186,7 +186,7 @@ async fn open_requests_are_bounded_and_giving_up_makes_room() {
 }
 
 #[tokio::test]
-async fn open_bytes_are_bounded() {
+async fn in_flight_bytes_are_bounded() {
     let server = Server::start().await;
     let links = links(LinksOptions {
         open_bytes_max: 1000,
@@ -199,7 +199,7 @@ async fn open_bytes_are_bounded() {
 }
 
 #[tokio::test]
-async fn a_node_that_left_the_cluster_takes_nothing() {
+async fn removed_node_rejects_requests() {
     let mut server = Server::start().await;
     let links = links(LinksOptions::default());
     let node = node(&links, &server);
@@ -211,7 +211,7 @@ async fn a_node_that_left_the_cluster_takes_nothing() {
     assert!(node.submit(get("b")).is_err());
 }
 
-/// Groups in the same process: answers at once with the key's length.
+/// In-process groups that reply immediately with the key's length.
 #[derive(Default)]
 struct Here {
     progress: Mutex<Vec<SessionProgress>>,
@@ -236,7 +236,7 @@ impl Groups for Here {
 }
 
 #[tokio::test]
-async fn requests_to_the_own_node_take_the_short_way() {
+async fn local_requests_bypass_the_network() {
     let here = Arc::new(Here::default());
     let local = Some((NodeId(4), here.clone() as Arc<dyn Groups>));
     let links = NodeLinks::new(peers(), LinksOptions::default(), 5, local);
@@ -244,7 +244,7 @@ async fn requests_to_the_own_node_take_the_short_way() {
     let node = links.node(NodeId(4), "nowhere:1");
     assert_eq!(node.submit(get("abc")).unwrap().await.unwrap().revision, 3);
 
-    // Progress is told with writes, when it has got far enough.
+    // Progress is reported with writes, once it has advanced far enough.
     let write = || Request {
         body: Some(RequestBody::Write(Bytes::new())),
         ..Request::default()
@@ -265,7 +265,7 @@ async fn requests_to_the_own_node_take_the_short_way() {
 }
 
 #[tokio::test]
-async fn a_slow_request_keeps_its_link_while_the_node_answers_pings() {
+async fn slow_request_keeps_its_link_while_the_node_responds_to_pings() {
     let mut server = Server::start().await;
     let links = links(LinksOptions {
         silence_max: Duration::from_secs(2),
@@ -274,7 +274,7 @@ async fn a_slow_request_keeps_its_link_while_the_node_answers_pings() {
     let node = node(&links, &server);
     let slow = node.submit(get("slow")).unwrap();
     let (link, frame) = server.next().await;
-    // Four pings span the limit on silence.
+    // Four ping intervals equal `silence_max`.
     for _ in 0..7 {
         let (_, ping) = server.next().await;
         let ping = requests(&ping).requests.remove(0);

@@ -1,4 +1,4 @@
-//! The placement client and the map follower, against real peer ports.
+//! Tests of the placement client and the map follower against real peer ports.
 
 mod support;
 
@@ -58,7 +58,7 @@ fn last_granted(revision: u64) -> PlacementResponseBody {
     })
 }
 
-/// Asks in the background; the test plays the servers meanwhile.
+/// Sends a request in the background while the test acts as the servers.
 fn ask(
     client: &PlacementClient,
 ) -> tokio::task::JoinHandle<Result<PlacementResponseBody, PlacementError>> {
@@ -70,7 +70,7 @@ fn ask(
 }
 
 #[tokio::test]
-async fn the_client_follows_the_leader_and_stays_with_it() {
+async fn client_follows_redirects_and_caches_the_leader() {
     let (mut first, mut second) = (Server::start().await, Server::start().await);
     let client = client(&[&first]);
     let asked = ask(&client);
@@ -87,7 +87,7 @@ async fn the_client_follows_the_leader_and_stays_with_it() {
 }
 
 #[tokio::test]
-async fn a_new_leader_is_heard_of_with_any_answer() {
+async fn any_response_can_report_a_new_leader() {
     let mut server = Server::start().await;
     let client = client(&[&server]);
     let (maps, stop) = (Maps::default(), CancellationToken::new());
@@ -99,8 +99,8 @@ async fn a_new_leader_is_heard_of_with_any_answer() {
         let Some(PlacementRequestBody::FollowMap(FollowMap { term: wanted, .. })) = asked else {
             panic!("{asked:?}");
         };
-        assert_eq!(wanted, term, "the next that it doesn't know");
-        // Nothing new but the leader.
+        assert_eq!(wanted, term, "the poll must name the first unknown term");
+        // Only the leader has changed.
         let response = Response {
             body: Some(PlacementResponseBody::Map(Map::default())),
             leading: Some(placement::Leading { node: 2, term: 7 }),
@@ -114,7 +114,7 @@ async fn a_new_leader_is_heard_of_with_any_answer() {
 }
 
 #[tokio::test]
-async fn the_client_goes_round_when_nobody_knows_the_leader() {
+async fn client_rotates_through_replicas_when_no_leader_is_known() {
     let (mut first, mut second) = (Server::start().await, Server::start().await);
     let gone = Server::start().await;
     let client = client(&[&gone, &first, &second]);
@@ -125,7 +125,7 @@ async fn the_client_goes_round_when_nobody_knows_the_leader() {
     let (link, question) = second.next().await;
     answer(&link, &question, error(Code::NotLeader, ""));
     let (link, question) = first.next().await;
-    // Two that name each other don't hold it for ever.
+    // Two replicas that redirect to each other do not trap the client.
     answer(&link, &question, error(Code::NotLeader, &second.addr));
     let (link, question) = second.next().await;
     answer(&link, &question, last_granted(8));
@@ -133,7 +133,7 @@ async fn the_client_goes_round_when_nobody_knows_the_leader() {
 }
 
 #[tokio::test]
-async fn refusals_are_final_and_deadlines_hold() {
+async fn rejections_are_final_and_deadlines_are_enforced() {
     let mut server = Server::start().await;
     let client = client(&[&server]);
     let asked = ask(&client);
@@ -149,18 +149,18 @@ async fn refusals_are_final_and_deadlines_hold() {
 }
 
 #[tokio::test]
-async fn a_leader_that_falls_silent_is_left_by_questions_that_have_little_time() {
+async fn requests_with_short_deadlines_abandon_an_unresponsive_leader() {
     let (mut first, mut second) = (Server::start().await, Server::start().await);
     let client = client(&[&first, &second]);
     let asked = ask(&client);
     let (link, question) = first.next().await;
     answer(&link, &question, last_granted(5));
     assert_eq!(asked.await.unwrap(), Ok(last_granted(5)));
-    // Less than what an attempt may take: each is cut off before its attempt has failed.
+    // Shorter than the attempt timeout, so each request expires before its attempt fails.
     let little = Duration::from_millis(20);
     let mut asked = 0;
     while second.frames.is_empty() {
-        assert!(asked < 50, "the silent one is asked for ever");
+        assert!(asked < 50, "the client keeps using the unresponsive leader");
         let question = PlacementRequestBody::LastGranted(LastGranted::default());
         let error = client.ask(question, Instant::now() + little).await;
         assert!(matches!(error, Err(PlacementError::Unavailable { .. })));
@@ -204,7 +204,7 @@ fn news(epoch: u64) -> PlacementResponseBody {
 }
 
 #[tokio::test]
-async fn maps_are_followed_and_never_go_back() {
+async fn map_epoch_never_decreases() {
     let (mut first, mut second) = (Server::start().await, Server::start().await);
     let maps = Maps::default();
     let options = MapFollowerOptions {
@@ -222,16 +222,16 @@ async fn maps_are_followed_and_never_go_back() {
     maps.reach(Epoch(3)).await;
     assert_eq!(maps.current().unwrap().epoch(), Epoch(3));
 
-    // It stays with the replica that had news; an older map there is not taken.
+    // The follower stays on the replica that had a new map, and ignores an older map from it.
     let (link, question) = first.next().await;
     assert_eq!(known_epoch(&question), 3);
     answer(&link, &question, news(2));
     let (_, question) = second.next().await;
-    assert_eq!(known_epoch(&question), 3, "the old map was not taken");
+    assert_eq!(known_epoch(&question), 3, "the stale map must be ignored");
     maps.publish(Arc::new(map(2)));
     assert_eq!(maps.epoch(), Epoch(3));
 
-    // The second replica holds the question; somebody has met epoch 5.
+    // The poll is pending on the second replica when a caller encounters epoch 5.
     maps.refresh(Epoch(5));
     let (link, question) = first.next().await;
     answer(&link, &question, news(5));

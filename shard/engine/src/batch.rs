@@ -1,4 +1,4 @@
-//! The unit of writing: ordered operations that happen together or not at all.
+//! Write batches: ordered operations that are applied atomically.
 
 use crate::Space;
 use bytes::Bytes;
@@ -7,35 +7,35 @@ use std::ops::Range;
 /// One operation of a [`WriteBatch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
-    /// Set a key, in place of what it had.
+    /// Sets a key, replacing any existing value.
     Put {
         /// The space of the key.
         space: Space,
         /// The key.
         key: Bytes,
-        /// Its new value.
+        /// The new value.
         value: Bytes,
     },
-    /// Remove a key; no error if it is absent.
+    /// Deletes a key. A missing key is not an error.
     Delete {
         /// The space of the key.
         space: Space,
         /// The key.
         key: Bytes,
     },
-    /// Remove all keys from `start` to before `end`. Nothing if `start >= end`.
+    /// Deletes the keys from `start` (inclusive) to `end` (exclusive). Does nothing if `start >= end`.
     DeleteRange {
         /// The space of the keys.
         space: Space,
-        /// First key removed.
+        /// The inclusive start of the range.
         start: Bytes,
-        /// First key kept.
+        /// The exclusive end of the range.
         end: Bytes,
     },
 }
 
-/// Operations applied in order and as one: a later one on the same key wins, and a reader sees
-/// all of them or none.
+/// Operations that are applied in order and atomically: a later operation on the same key wins, and a reader sees all
+/// of them or none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteBatch {
     ops: Vec<Op>,
@@ -44,17 +44,17 @@ pub struct WriteBatch {
     freed_bytes: u64,
     essential: bool,
     unlogged: bool,
-    /// Whether an operation is one of [`Space::Log`].
+    /// Whether any operation targets [`Space::Log`].
     is_in_log: bool,
 }
 
 impl WriteBatch {
-    /// An empty batch.
+    /// Creates an empty batch.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// An empty batch with room for so many operations.
+    /// Creates an empty batch with capacity for `ops` operations.
     pub fn with_capacity(ops: usize) -> Self {
         Self {
             ops: Vec::with_capacity(ops),
@@ -62,7 +62,7 @@ impl WriteBatch {
         }
     }
 
-    /// Set `key` to `value`.
+    /// Sets `key` to `value`.
     pub fn put(&mut self, space: Space, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         let (key, value) = (key.into(), value.into());
         self.size_bytes += key.len() + value.len();
@@ -71,7 +71,7 @@ impl WriteBatch {
         self.ops.push(Op::Put { space, key, value });
     }
 
-    /// Remove `key`.
+    /// Deletes `key`.
     pub fn delete(&mut self, space: Space, key: impl Into<Bytes>) {
         let key = key.into();
         self.size_bytes += key.len();
@@ -79,8 +79,7 @@ impl WriteBatch {
         self.ops.push(Op::Delete { space, key });
     }
 
-    /// Remove all keys in `range`. Unlike in a scan, an empty `range.end` is no open end: the
-    /// range is empty then.
+    /// Deletes all keys in `range`. Unlike in a scan, an empty `range.end` makes the range empty, not unbounded.
     pub fn delete_range<K: Into<Bytes>>(&mut self, space: Space, range: Range<K>) {
         let (start, end) = (range.start.into(), range.end.into());
         self.size_bytes += start.len() + end.len();
@@ -88,8 +87,8 @@ impl WriteBatch {
         self.ops.push(Op::DeleteRange { space, start, end });
     }
 
-    /// Declares that the batch deletes about so many bytes of long-lived records. The engine uses the sum to decide when a
-    /// compaction would return enough disk space.
+    /// Declares that the batch deletes approximately `bytes` of long-lived records. The engine uses the sum to decide
+    /// when a compaction would reclaim enough disk space.
     pub fn frees(&mut self, bytes: u64) {
         self.freed_bytes += bytes;
     }
@@ -99,9 +98,8 @@ impl WriteBatch {
         self.freed_bytes
     }
 
-    /// Add the operations of `other` after these. The result is essential if either was: to
-    /// refuse a vote because it shares a batch with a user's entry would be the worse mistake. It is
-    /// logged if either was.
+    /// Appends the operations of `other`. The result is essential if either batch was, because a vote must not be
+    /// rejected for sharing a batch with a user's entry. The result is logged if either batch was.
     pub fn append(&mut self, other: WriteBatch) {
         self.essential |= other.essential;
         self.unlogged &= other.unlogged;
@@ -112,48 +110,48 @@ impl WriteBatch {
         self.ops.extend(other.ops);
     }
 
-    /// Mark the batch as one that is written even when space is low: votes, purges, internal
-    /// records, whatever frees space in the end.
+    /// Marks the batch as essential, so that it is written even when disk space is low. This is for votes, purges,
+    /// internal records and writes that eventually free space.
     #[must_use]
     pub fn essential(mut self) -> Self {
         self.essential = true;
         self
     }
 
-    /// Whether the batch passes when space is low: marked, or nothing but deletes.
+    /// Returns whether the batch is accepted when disk space is low: it is marked essential or contains only deletes.
     pub fn is_essential(&self) -> bool {
         self.essential || self.puts == 0
     }
 
-    /// Leave the batch out of the write-ahead log: for changes of [`Space::State`] that can be made again from what is
-    /// logged. A crash loses them unless they were flushed, and then all that was written unlogged after them too.
+    /// Makes the batch bypass the WAL, for changes to [`Space::State`] that can be replayed from logged data. A crash
+    /// loses an unflushed batch and all later unlogged batches.
     #[must_use]
     pub fn unlogged(mut self) -> Self {
         self.unlogged = true;
         self
     }
 
-    /// Whether the batch goes through the write-ahead log. One that touches [`Space::Log`] does in any case.
+    /// Returns whether the batch is written to the WAL. A batch that touches [`Space::Log`] always is.
     pub fn is_logged(&self) -> bool {
         !self.unlogged || self.is_in_log
     }
 
-    /// Number of operations.
+    /// Returns the number of operations.
     pub fn len(&self) -> usize {
         self.ops.len()
     }
 
-    /// Whether there is no operation.
+    /// Returns whether the batch has no operations.
     pub fn is_empty(&self) -> bool {
         self.ops.is_empty()
     }
 
-    /// Bytes of all keys and values.
+    /// Returns the total size of all keys and values.
     pub fn size_bytes(&self) -> usize {
         self.size_bytes
     }
 
-    /// The operations, in order.
+    /// Iterates over the operations in order.
     pub fn ops(&self) -> impl ExactSizeIterator<Item = &Op> {
         self.ops.iter()
     }

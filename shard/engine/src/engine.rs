@@ -1,4 +1,4 @@
-//! The traits: what a storage engine promises.
+//! The traits that define the storage engine contract.
 
 use crate::WriteBatch;
 use crate::error::{Error, Result};
@@ -7,13 +7,13 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The two key spaces. One write-ahead log covers both, so a batch may touch both; of the state it may be left out
+/// The two key spaces. One WAL covers both, so a batch may touch both. State changes may bypass the WAL
 /// ([`WriteBatch::unlogged`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Space {
-    /// Raft logs: written in order, read seldom, purged soon.
+    /// Raft logs: written sequentially, rarely read and soon purged.
     Log,
-    /// State machines: read and overwritten at random.
+    /// State machines: random reads and overwrites.
     State,
 }
 
@@ -22,7 +22,7 @@ impl Space {
     pub const ALL: [Space; 2] = [Space::Log, Space::State];
 }
 
-/// Order of a scan.
+/// The order of a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
     /// Smallest key first.
@@ -31,42 +31,44 @@ pub enum Direction {
     Reverse,
 }
 
-/// Whether the file system has room for user writes. A greater state has less room.
+/// Whether the file system has space for user writes. Later variants have less space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SpaceState {
     /// Every write is accepted.
     #[default]
     Ok,
-    /// Only essential batches are accepted. Refuse user writes before they enter a log, but for small deletes.
+    /// Only essential batches are accepted. Callers must reject user writes, except small deletes, before they enter a
+    /// log.
     Low,
-    /// The same, and deletes take more than is left: what they replace is kept until it is compacted. This is also
-    /// the state after a flush has failed for lack of space, until the engine accepts writes again.
+    /// Like `Low`, but deletes are rejected too, because the deleted records use space until they are compacted. This
+    /// is also the state after a flush has failed for lack of space, until the engine accepts writes again.
     Full,
 }
 
-/// Called once with the outcome of a sync.
+/// A callback that is called once with the result of a sync.
 ///
-/// It runs on a thread of the engine or, before `sync` returns, on the caller's. It must be
-/// quick (the next sync waits for it) and must hold no lock that the caller of `sync` holds.
+/// It runs on an engine thread, or on the caller's thread before `sync` returns. It must be fast, because the next sync
+/// waits for it, and must not take a lock that the caller of `sync` holds.
 pub type SyncDone = Box<dyn FnOnce(Result<()>) + Send>;
 
-/// Reading, from an engine (each call sees the latest) or a snapshot (all calls see one state).
+/// Read access to an engine, where each call sees the latest state, or to a snapshot, where all calls see the same
+/// state.
 pub trait Reader {
-    /// Whether calls may wait for a disk: long work then belongs on a thread that may block.
+    /// Returns whether calls may block on disk I/O. If so, long reads belong on a blocking thread.
     fn may_block(&self) -> bool {
         true
     }
 
-    /// The value of `key`.
+    /// Returns the value of `key`.
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>>;
 
-    /// The values of `keys`, in their order.
+    /// Returns the values of `keys`, in the same order.
     fn multi_get(&self, space: Space, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>> {
         keys.iter().map(|key| self.get(space, key)).collect()
     }
 
-    /// Keys from `start` to before `end`, as they are now: later writes don't show. An empty
-    /// `end` is an open end.
+    /// Scans the keys from `start` (inclusive) to `end` (exclusive). The scan does not see later writes. An empty `end`
+    /// is unbounded.
     fn scan<'a>(
         &'a self,
         space: Space,
@@ -76,14 +78,13 @@ pub trait Reader {
     ) -> Result<Box<dyn Scan + Send + 'a>>;
 }
 
-/// A running scan. Reads as it goes; holds old versions of data back from being freed, so it
-/// should be short-lived.
+/// An open scan, which reads lazily. It pins old versions of the data, so it should be short-lived.
 pub trait Scan {
-    /// The next pair, `None` past the last. After an error or `None`, only `seek` revives it.
+    /// Returns the next pair, or `None` at the end. After an error or `None`, only `seek` makes the scan usable again.
     fn next(&mut self) -> Result<Option<(Bytes, Bytes)>>;
 
-    /// Go on from `key`: forward at the first key at or after it, in reverse at the last key at
-    /// or before it, always within the bounds of the scan. May go back as well.
+    /// Repositions the scan within its bounds: a forward scan at the first key at or after `key`, a reverse scan at the
+    /// last key at or before it. Seeking backwards is allowed.
     fn seek(&mut self, key: &[u8]);
 
     /// Passes the remaining pairs to `visitor` without copying them, until it breaks or the scan ends. The scan then continues
@@ -101,98 +102,99 @@ pub trait Scan {
 /// Receives the keys and values of [`Scan::visit`].
 pub type Visitor<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
-/// A consistent view of both spaces that outlives the call that made it. While one lives, the
-/// engine's files stay open and old versions stay on disk.
+/// An owned, consistent view of both spaces. While it exists, the engine's files stay open and old versions stay on
+/// disk.
 pub trait Snapshot: Reader + Send + Sync {}
 
 /// A storage engine.
 pub trait Engine: Reader + Send + Sync + 'static {
-    /// Apply `batch`, wholly or not at all. On return readers see it, though it is not durable
-    /// yet. Never waits for a running sync.
+    /// Applies `batch` atomically. On return the batch is visible but not yet durable. Never waits for a running sync.
     ///
-    /// After [`Error::NoSpace`] from a space check nothing was written. After any other error
-    /// the batch may still turn up when the engine is opened again.
+    /// After [`Error::NoSpace`] from a space check, nothing was written. After any other error, the batch may still be
+    /// present when the engine is reopened.
     fn write(&self, batch: WriteBatch) -> Result<()>;
 
-    /// Make durable what was written before this call and is logged; `done` gets the outcome. Returns at once.
-    /// Requests that gather while one sync runs share the next; callbacks run in order of request.
+    /// Makes all logged writes before this call durable, and passes the result to `done`. Returns immediately. Requests
+    /// that arrive during a sync share the next one (group commit). Callbacks run in request order.
     fn sync(&self, done: SyncDone);
 
-    /// Make durable what was written to [`Space::State`] before this call, unlogged batches too. Blocks, for as long as
-    /// the disk takes for some tens of megabytes.
+    /// Makes all earlier writes to [`Space::State`] durable, including unlogged batches. Blocks while up to tens of
+    /// megabytes are written.
     fn flush(&self) -> Result<()>;
 
-    /// The value of a key of [`Space::State`] that no crash takes back, whatever it does to unlogged batches: a batch that
-    /// is logged from now on is never found without it, or a later one. May be older than what a crash leaves.
+    /// Returns a value of a key in [`Space::State`] that survives any crash, even if unlogged batches are lost. If a
+    /// batch logged after this call is recovered, so is this value or a later one. The result may be older than the
+    /// value that a crash preserves.
     fn flushed(&self, key: &[u8]) -> Result<Option<Bytes>>;
 
-    /// A consistent view of both spaces as they are now.
+    /// Returns a consistent view of the current state of both spaces.
     fn snapshot(&self) -> Arc<dyn Snapshot>;
 
-    /// Rewrite all data files, so that what was deleted takes no space any more. Blocks, and may take as
-    /// long as there is data; needs room for the new files beside the old ones.
+    /// Rewrites all data files to reclaim the space of deleted data. Blocks for a time proportional to the data size,
+    /// and needs space for both the old and the new files.
     fn compact(&self) -> Result<()>;
 
     /// Stores the large records of [`Space::State`] in blob files from now on, where compactions do not rewrite them. The call is
     /// cheap and idempotent. The setting lasts until the engine is closed; existing blob files are always readable.
     fn enable_blob_files(&self) {}
 
-    /// Whether there is room for user writes. Cheap: looked up at most every 100 ms.
+    /// Returns whether there is space for user writes. The call is cheap: the file system is queried at most every 100
+    /// ms.
     fn space(&self) -> SpaceState;
 
-    /// The bytes that ranges of keys take on disk, about; 0 where that isn't known. Not for the hot path: each range is looked up in
-    /// the indexes of the files.
+    /// Returns the approximate size on disk of each key range, or 0 if unknown. Not for the hot path: each range is
+    /// looked up in the file indexes.
     fn sizes(&self, space: Space, ranges: &[Range<Bytes>]) -> Vec<u64> {
         _ = space;
         vec![0; ranges.len()]
     }
 
-    /// Sizes and counts, for metrics. Not for the hot path.
+    /// Returns statistics for metrics. Not for the hot path.
     fn stats(&self) -> Stats;
 }
 
-/// Figures of an engine. Zero where an implementation has no such thing.
+/// Engine statistics. A field is zero if it does not apply to the implementation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Bytes of data files on disk, without the write-ahead log.
+    /// The size of the data files on disk, excluding the WAL.
     pub disk_bytes: u64,
     /// The part of `disk_bytes` that records in blob files take, without garbage. [`Engine::sizes`] omits it.
     pub blob_bytes: u64,
-    /// Bytes of the write-ahead log on disk.
+    /// The size of the WAL on disk.
     pub wal_bytes: u64,
-    /// Bytes of memory for recent writes.
+    /// The memory used by memtables.
     pub memtable_bytes: u64,
-    /// Bytes of memory for cached blocks.
+    /// The memory used by the block cache.
     pub block_cache_bytes: u64,
-    /// Bytes of memory for indexes and filters outside the cache.
+    /// The memory used by indexes and filters outside the cache.
     pub table_readers_bytes: u64,
-    /// Bytes that compaction has still to rewrite.
+    /// The bytes that compaction still has to rewrite.
     pub pending_compaction_bytes: u64,
-    /// Files in the first level: many of them slow down reads, and in the end writes.
+    /// The number of level 0 files. A high number slows down reads and eventually writes.
     pub level0_files: u64,
-    /// Errors met by flushes and compactions.
+    /// The number of errors in flushes and compactions.
     pub background_errors: u64,
-    /// Snapshots alive; in memory, scans too.
+    /// The number of open snapshots. The memory engine also counts scans.
     pub snapshots: u64,
-    /// Bytes free on the file system, as last looked up.
+    /// The free space of the file system at the last check.
     pub free_bytes: u64,
-    /// Free bytes below which user writes are refused.
+    /// The free space below which user writes are rejected.
     pub reserve_bytes: u64,
-    /// Sync requests so far.
+    /// The total number of sync requests.
     pub sync_requests: u64,
-    /// Syncs of the device so far; the difference to `sync_requests` is what sharing saved.
+    /// The total number of fsyncs. The difference from `sync_requests` is the saving from group commit.
     pub syncs: u64,
-    /// Time the last sync took.
+    /// The duration of the last sync.
     pub sync_last: Duration,
-    /// Time all syncs took.
+    /// The total duration of all syncs.
     pub sync_total: Duration,
-    /// The time that the sync under way has taken so far.
+    /// The elapsed time of the sync in progress.
     pub sync_running: Duration,
-    /// Whether writes wait until flushes and compactions have made room.
+    /// Whether writes are stalled until flushes and compactions catch up.
     pub writes_stopped: bool,
-    /// Bytes a second that writes are slowed down to, for the same reason; zero if they aren't.
+    /// The rate in bytes per second to which writes are throttled for the same reason, or zero if they are not.
     pub delayed_write_bytes: u64,
-    /// The error that stopped the engine, if one did.
+    /// The error that poisoned the engine, if any.
     pub poisoned: Option<Error>,
     /// Whether user writes are refused for lack of disk space.
     pub low_space: bool,

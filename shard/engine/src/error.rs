@@ -1,34 +1,33 @@
-//! Errors of storage operations, as their callers meet them.
+//! Errors of storage operations.
 
-/// Result of this crate.
+/// The result type of this crate.
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// An error of the engine, as data: callers ask it questions, they don't parse its text.
+/// An engine error. Callers use its methods and never parse its text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The file system has no room. From a write it means that nothing was written.
+    /// The file system is full. For a write, nothing was written.
     #[error("no space left for storage: {context}")]
     NoSpace {
         /// The operation that was refused or failed.
         context: String,
     },
-    /// Bytes on disk are not what was written. The replica concerned must not go on.
+    /// The data on disk is corrupt. The affected replica must stop.
     #[error("storage is corrupt: {context}")]
     Corruption {
-        /// The finding.
+        /// A description of the corruption.
         context: String,
     },
-    /// The directory holds something this engine cannot open: another program's files, another
-    /// format version.
-    #[error("storage has another format: {context}")]
+    /// The directory holds another program's files or an unsupported format version.
+    #[error("unsupported storage format: {context}")]
     Format {
-        /// The finding.
+        /// A description of the mismatch.
         context: String,
     },
-    /// The operating system refused an operation.
-    #[error("storage input/output failed: {context}")]
+    /// An I/O operation failed.
+    #[error("storage I/O failed: {context}")]
     Io {
-        /// The operation that was refused.
+        /// The operation that failed.
         context: String,
     },
     /// A sync failed earlier, so it is unknown which unsynced data reached the disk; or writes did not resume after a
@@ -41,7 +40,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the cause is a full file system; also true of a sync that failed for it.
+    /// Returns whether the cause is a full file system, including for a failed sync.
     pub fn is_no_space(&self) -> bool {
         match self {
             Error::NoSpace { .. } => true,
@@ -52,7 +51,7 @@ impl Error {
         }
     }
 
-    /// Whether stored bytes were found damaged.
+    /// Returns whether the stored data is corrupt.
     pub fn is_corruption(&self) -> bool {
         match self {
             Error::Corruption { .. } => true,
@@ -63,7 +62,7 @@ impl Error {
         }
     }
 
-    /// Whether the engine must be opened again before it can accept another write.
+    /// Returns whether the engine must be reopened before it can accept another write.
     pub fn needs_reopen(&self) -> bool {
         match self {
             Error::Poisoned(_) | Error::Closed | Error::Corruption { .. } => true,
@@ -71,7 +70,7 @@ impl Error {
         }
     }
 
-    /// The error every operation gets after a sync failed for `cause`.
+    /// Returns the error that every operation gets after a sync failed with `cause`.
     pub(crate) fn poisoned(cause: Error) -> Error {
         match cause {
             Error::Poisoned(_) => cause,

@@ -1,12 +1,12 @@
-//! The storage engine: one ordered, atomic, two-space key-value store a node.
+//! The storage engine: one ordered key-value store per node, with two key spaces and atomic batches.
 //!
-//! A node keeps the Raft logs ([`Space::Log`]) and the states ([`Space::State`]) of all its
-//! groups in one engine, so that one write-ahead log orders them: state is never durable ahead of
-//! the log entry it came from.
+//! A node keeps the Raft logs ([`Space::Log`]) and the state machines ([`Space::State`]) of all its groups in one
+//! engine. A single write-ahead log (WAL) orders them, so state is never durable ahead of the log entry that produced
+//! it.
 //!
 //! ```text
-//!   write(WriteBatch) ──▶ visible to readers ── sync ──▶ durable: no crash takes it back
-//!        │ one log for both spaces
+//!   write(WriteBatch) ──▶ visible to readers ── sync ──▶ durable: survives a crash
+//!        │ one WAL for both spaces
 //!        ├── Space::Log    entries of all groups
 //!        └── Space::State  keys of all groups
 //! ```
@@ -29,25 +29,24 @@
 //! # Ok::<(), Error>(())
 //! ```
 //!
-//! Two implementations run the same contract suite:
+//! Two implementations pass the same contract suite:
 //!
-//! - [`rocks::RocksEngine`] keeps its data in RocksDB;
-//! - [`memory::MemoryEngine`] models what is synced and what is not, for simulation, and serves
-//!   nodes that keep nothing on disk.
+//! - [`rocks::RocksEngine`] stores its data in RocksDB.
+//! - [`memory::MemoryEngine`] models synced and unsynced data for simulation, and serves diskless nodes.
 //!
-//! What holds for both:
+//! Both guarantee the following:
 //!
-//! - A [`WriteBatch`] is atomic and ordered. What survives a crash is a prefix of the batches,
-//!   and at least every batch written before a [`Engine::sync`] that completed.
-//! - A write is visible when [`Engine::write`] returns and durable when a later sync completes.
-//! - A failed sync is final. The kernel may have dropped the pages it couldn't write, so a second
-//!   fsync that succeeds proves nothing; the engine refuses writes until it is opened again.
+//! - A [`WriteBatch`] is atomic and ordered. A crash preserves a prefix of the batches, which includes
+//!   every batch written before a completed [`Engine::sync`].
+//! - A write is visible when [`Engine::write`] returns, and durable when a later sync completes.
+//! - A failed sync is final. The kernel may have dropped the dirty pages, so a later successful fsync
+//!   proves nothing. The engine rejects writes until it is reopened.
 //!
-//! Absent on purpose: transactions, merge operators, time to live, compaction filters. The crate
-//! knows no other crate of the workspace, and no RocksDB type leaves it.
+//! The engine deliberately has no transactions, merge operators, TTLs or compaction filters. The crate depends on no
+//! other workspace crate and exposes no RocksDB type.
 //!
-//! [`keys`] holds the layout of every key and [`record`] the framing of log records. Both are
-//! bytes on disk: pinned by golden tests, never changed in place.
+//! [`keys`] defines the layout of every key, and [`record`] the framing of log records. Both are on-disk formats:
+//! golden tests pin them, and they never change in place.
 
 #![deny(missing_docs)]
 

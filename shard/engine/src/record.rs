@@ -1,68 +1,67 @@
-//! The framing of a log record: proof that it is whole and that it follows the one before.
+//! Log record framing, which proves that a record is intact and follows its predecessor.
 //!
 //! ```text
 //! version u8 | crc32c u32 | chain u64 | payload             integers are big endian
-//!               └─ over ───────────────────────▶
+//!               └─ covers ─────────────────────▶
 //! ```
 //!
-//! The checksum tells a damaged record from a good one. The chain tells a good record in the
-//! wrong place: it hashes the payload and the chain of the record before, so that two logs with
-//! the same chain at an index are the same up to there, and a hole, a swap or a splice shows.
-//! It is `XXH3-64(payload, seed = chain before)`: it guards against accidents, not against
-//! somebody who wants a collision.
+//! The checksum detects a corrupt record. The hash chain detects an intact record in the wrong position: it covers the
+//! payload and the previous record's chain. Two logs with the same chain at an index are therefore identical up to that
+//! index, and any gap, swap or splice is detected. The chain is `XXH3-64(payload, seed = previous chain)`, which
+//! protects against accidents but not against deliberate collisions.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use caucus_planted as planted;
 use xxhash_rust::xxh3::Xxh3;
 
-/// Version of the framing that [`encode_record`] writes.
+/// The framing version that [`encode_record`] writes.
 pub const RECORD_VERSION: u8 = 1;
-/// Chain before the first record of a log.
+/// The chain value before the first record of a log.
 pub const CHAIN_START: u64 = 0;
-/// Bytes that the framing adds to a payload.
+/// The number of bytes that the framing adds to a payload.
 pub const RECORD_OVERHEAD_BYTES: usize = CHECKED_AT + 8;
 
-/// The beginning of the part under the checksum.
+/// The offset of the checksummed part.
 const CHECKED_AT: usize = 1 + 4;
 
-/// A record taken out of its frame.
+/// A decoded log record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Hash of this payload and all before it.
+    /// The hash of this payload and all previous ones.
     pub chain: u64,
-    /// The payload; shares memory with the frame.
+    /// The payload, which shares memory with the frame.
     pub payload: Bytes,
 }
 
 impl Record {
-    /// Whether this record was written after the one whose chain is `prev_chain`.
+    /// Returns whether this record directly follows the one whose chain is `prev_chain`.
     pub fn follows(&self, prev_chain: u64) -> bool {
         self.chain == chain(prev_chain, &[&self.payload])
             || planted::is(planted::RECORD_NOT_CHECKED)
     }
 }
 
-/// The fault of a frame.
+/// An invalid record frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    /// Too short to be a frame.
-    #[error("log record of {length} bytes is cut short")]
+    /// The frame is too short.
+    #[error("log record of {length} bytes is truncated")]
     Short {
-        /// Bytes found.
+        /// The actual length.
         length: usize,
     },
-    /// Written by another program version, or damaged in its first byte.
+    /// The frame was written by another release, or its first byte is corrupt.
     #[error("log record has unknown version {version}")]
     Version {
-        /// Version found.
+        /// The version in the frame.
         version: u8,
     },
-    /// The bytes are not those that were written.
+    /// The checksum does not match.
     #[error("log record has a wrong checksum")]
     Checksum,
 }
 
-/// The chain after a record with this payload, given in parts as one.
+/// Returns the chain value after a record whose payload is the concatenation of the parts.
 pub fn chain(prev_chain: u64, payload: &[&[u8]]) -> u64 {
     let mut hash = Xxh3::with_seed(prev_chain);
     for part in payload {
@@ -71,8 +70,7 @@ pub fn chain(prev_chain: u64, payload: &[&[u8]]) -> u64 {
     hash.digest()
 }
 
-/// Frame a payload, given in parts that are joined. Returns the record and its chain, which the
-/// next record needs.
+/// Frames the concatenation of the payload parts. Returns the record and its chain value, which the next record needs.
 pub fn encode_record(prev_chain: u64, payload: &[&[u8]]) -> (Bytes, u64) {
     let len = payload.iter().map(|part| part.len()).sum::<usize>();
     let chain = chain(prev_chain, payload);
@@ -88,8 +86,7 @@ pub fn encode_record(prev_chain: u64, payload: &[&[u8]]) -> (Bytes, u64) {
     (record.freeze(), chain)
 }
 
-/// Take a record out of its frame. This checks the record alone; whether it stands where it
-/// belongs is for [`Record::follows`].
+/// Decodes a frame and verifies its checksum. [`Record::follows`] checks its position in the log.
 pub fn decode_record(frame: &Bytes) -> Result<Record, RecordError> {
     let short = RecordError::Short {
         length: frame.len(),

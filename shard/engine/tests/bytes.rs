@@ -1,5 +1,4 @@
-//! Golden tests: these bytes are on disks. A test that fails here means a migration, not a new
-//! golden value.
+//! Golden tests of the on-disk format. A failure here requires a migration, not a new golden value.
 
 use bytes::Bytes;
 use caucus_engine::keys::{self, log_kind, node_kind, state_kind};
@@ -17,7 +16,7 @@ fn range(range: std::ops::Range<Bytes>) -> String {
 const ID: keys::StorageId = 0x0102_0304;
 
 #[test]
-fn keys_are_frozen() {
+fn key_encodings_are_stable() {
     let table: [(Bytes, &str); 16] = [
         (keys::node(9), "000000000109"),
         (
@@ -54,7 +53,7 @@ fn keys_are_frozen() {
 }
 
 #[test]
-fn kinds_are_frozen() {
+fn key_kinds_are_stable() {
     use state_kind as s;
     let state = [
         s::META,
@@ -77,7 +76,7 @@ fn kinds_are_frozen() {
 }
 
 #[test]
-fn ranges_are_frozen() {
+fn range_encodings_are_stable() {
     let table = [
         (keys::prefix_range(ID), "01020304..01020305"),
         (keys::prefix_range(0xFF), "000000ff..000001"),
@@ -111,7 +110,7 @@ fn ranges_are_frozen() {
         ),
     ];
     for (found, wanted) in table {
-        // Trailing FF bytes are cut from an end; what remains is the smallest key above.
+        // Trailing FF bytes are stripped from an end, which leaves the smallest key above the prefix.
         assert_eq!(range(found), wanted);
     }
     for prefix in [&b""[..], b"\xFF", b"\xFF\xFF\xFF"] {
@@ -121,7 +120,7 @@ fn ranges_are_frozen() {
 }
 
 #[test]
-fn parsers_refuse_other_keys() {
+fn parsers_reject_other_keys() {
     assert_eq!(keys::parse_entry(ID, &keys::entry(ID, 77)), Some(77));
     assert_eq!(keys::parse_entry(ID + 1, &keys::entry(ID, 77)), None);
     assert_eq!(keys::parse_entry(ID, &keys::log_meta(ID, 7)), None);
@@ -135,23 +134,27 @@ fn parsers_refuse_other_keys() {
 }
 
 #[test]
-fn records_are_frozen() {
+fn record_encoding_is_stable() {
     let (first, first_chain) = encode_record(record::CHAIN_START, &[b"hello ", b"log"]);
     assert_eq!(hex(&first), "0129e1b0b36f23fc7b1481436968656c6c6f206c6f67");
     let (second, _) = encode_record(first_chain, &[]);
     assert_eq!(hex(&second), "018a2915986926a9f8fd4eaf54");
-    assert_eq!(chain(0, &[]), 0x2d06_8005_38d3_94c2, "XXH3-64 of nothing");
+    assert_eq!(
+        chain(0, &[]),
+        0x2d06_8005_38d3_94c2,
+        "XXH3-64 of empty input"
+    );
 }
 
 #[test]
-fn damage_shows() {
+fn record_corruption_is_detected() {
     let (first, first_chain) = encode_record(0, &[b"one"]);
     let (second, _) = encode_record(first_chain, &[b"two"]);
     assert_eq!(second.len(), record::RECORD_OVERHEAD_BYTES + 3);
     assert!(decode_record(&first).expect("whole").follows(0));
     let second_read = decode_record(&second).expect("whole");
     assert!(second_read.follows(first_chain));
-    assert!(!second_read.follows(0), "a hole in the log");
+    assert!(!second_read.follows(0), "a gap in the log is detected");
     for bit in 0..second.len() * 8 {
         let mut damaged = second.to_vec();
         damaged[bit / 8] ^= 1 << (bit % 8);
@@ -166,7 +169,7 @@ fn damage_shows() {
 
 proptest! {
     #[test]
-    fn records_come_back(prev: u64, parts: Vec<Vec<u8>>) {
+    fn records_round_trip(prev: u64, parts: Vec<Vec<u8>>) {
         let slices: Vec<&[u8]> = parts.iter().map(Vec::as_slice).collect();
         let (frame, chain) = encode_record(prev, &slices);
         let payload = Bytes::from(parts.concat());
@@ -176,12 +179,12 @@ proptest! {
     }
 
     #[test]
-    fn garbage_is_no_record_and_no_panic(bytes: Vec<u8>) {
+    fn decoding_random_bytes_does_not_panic(bytes: Vec<u8>) {
         let _ = decode_record(&bytes.into());
     }
 
     #[test]
-    fn user_keys_come_back_and_keep_their_order(
+    fn user_keys_round_trip_and_keep_their_order(
         a in prop::collection::vec(0u8..3, 0..6), b in prop::collection::vec(0u8..3, 0..6),
         x in 0u64..3, y in 0u64..3,
     ) {
@@ -195,7 +198,7 @@ proptest! {
     }
 
     #[test]
-    fn a_prefix_end_is_the_least_key_above(prefix: Vec<u8>, key: Vec<u8>) {
+    fn prefix_end_is_the_smallest_key_above_the_prefix(prefix: Vec<u8>, key: Vec<u8>) {
         let end = keys::prefix_end(&prefix);
         let within = key >= prefix && (end.is_empty() || key[..] < end[..]);
         prop_assert_eq!(within, key.starts_with(&prefix));

@@ -1,5 +1,5 @@
-//! A full disk, on a small file system of its own. Mounting one takes rights that not every
-//! machine gives; without them the tests say so and pass.
+//! Full-disk tests on a small dedicated file system. Mounting it requires privileges that not every machine grants;
+//! without them, the tests print a notice and pass.
 
 use caucus_engine::rocks::{Options, RocksEngine};
 use caucus_engine::{Engine, Error, Reader, Space, SpaceState, WriteBatch};
@@ -13,7 +13,7 @@ use tempfile::TempDir;
 const VALUE_BYTES: usize = 64 << 10;
 const BALLAST_BYTES: usize = 8 << 20;
 
-/// A file system of 24 MiB in memory, a third of it filled by a file that can go.
+/// A 24 MiB tmpfs, a third of which is filled by a removable ballast file.
 struct SmallDisk {
     directory: TempDir,
 }
@@ -23,7 +23,7 @@ impl SmallDisk {
         let directory = tempfile::tempdir().expect("directory");
         let path = directory.path();
         if let Err(error) = mount("tmpfs", path, "tmpfs", MountFlags::empty(), c"size=24m") {
-            // Not `print!`, which is kept from view if the test passes.
+            // `print!` would be captured, and hidden when the test passes.
             let _ = writeln!(
                 std::io::stderr(),
                 "SKIPPED, a test of the engine: no small disk on this machine: {error}"
@@ -57,7 +57,7 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Bytes that don't compress, other ones for each number.
+/// Returns incompressible bytes that differ for each number.
 fn value(number: u32) -> Vec<u8> {
     let mut state = u64::from(number) + 1;
     std::iter::repeat_with(|| {
@@ -84,14 +84,14 @@ fn sync(engine: &dyn Engine) -> Result<(), Error> {
     receiver.recv().expect("called")
 }
 
-/// Write and sync until that fails; how many were synced, and the error.
+/// Writes and syncs until an error occurs. Returns the number of synced writes and the error.
 fn fill(engine: &dyn Engine) -> (u32, Error) {
     for number in 0..10_000 {
         if let Err(error) = put(engine, number).and_then(|()| sync(engine)) {
             return (number, error);
         }
     }
-    panic!("the disk never fills");
+    panic!("the disk never filled up");
 }
 
 fn check(engine: &dyn Engine, numbers: std::ops::Range<u32>) {
@@ -102,12 +102,15 @@ fn check(engine: &dyn Engine, numbers: std::ops::Range<u32>) {
 }
 
 #[test]
-fn the_guard_refuses_in_time_and_lifts_by_itself() {
+fn space_guard_rejects_writes_early_and_lifts_automatically() {
     let Some(disk) = SmallDisk::mount() else {
         return;
     };
     let engine = disk.open(u64::MAX).expect("open");
-    assert!(engine.stats().reserve_bytes <= 6 << 20, "a quarter at most");
+    assert!(
+        engine.stats().reserve_bytes <= 6 << 20,
+        "the reserve is at most a quarter of the disk"
+    );
     let (count, error) = fill(&engine);
     assert!(error.is_no_space() && !error.needs_reopen(), "{error}");
     assert!(count > 20, "{count}");
@@ -116,24 +119,27 @@ fn the_guard_refuses_in_time_and_lifts_by_itself() {
 
     let mut batch = WriteBatch::new();
     batch.put(Space::Log, "vote", "1");
-    engine.write(batch.essential()).expect("a vote passes");
+    engine.write(batch.essential()).expect("a vote is accepted");
     let mut batch = WriteBatch::new();
     batch.delete_range(
         Space::State,
         0u32.to_be_bytes().to_vec()..10u32.to_be_bytes().to_vec(),
     );
-    engine.write(batch).expect("deletes pass");
+    engine.write(batch).expect("deletes are accepted");
     sync(&engine).expect("sync");
 
     disk.drop_ballast();
-    // Real time, because the guard looks at a real disk now and then.
+    // Real time is needed, because the guard polls a real disk.
     #[allow(clippy::disallowed_methods)]
     let start = Instant::now();
     while engine.space() == SpaceState::Low {
-        assert!(start.elapsed() < Duration::from_secs(30), "it doesn't lift");
+        assert!(
+            start.elapsed() < Duration::from_secs(30),
+            "the guard did not lift"
+        );
         std::thread::yield_now();
     }
-    put(&engine, count).expect("user writes pass again");
+    put(&engine, count).expect("user writes are accepted again");
     sync(&engine).expect("sync");
     drop(engine);
     let engine = disk.open(u64::MAX).expect("open");
@@ -142,7 +148,7 @@ fn the_guard_refuses_in_time_and_lifts_by_itself() {
 }
 
 #[test]
-fn a_disk_that_is_really_full_loses_nothing_that_was_synced() {
+fn completely_full_disk_loses_no_synced_data() {
     let Some(disk) = SmallDisk::mount() else {
         return;
     };
@@ -167,7 +173,7 @@ fn a_failed_sync_poisons_until_reopened() {
     let engine = disk.open(0).expect("open");
     put(&engine, 0).expect("write");
     sync(&engine).expect("sync");
-    // All that is left.
+    // Fill the remaining space.
     let filler = disk.directory.path().join("filler");
     let mut left = 24 << 20;
     while left > 0 {
@@ -178,17 +184,21 @@ fn a_failed_sync_poisons_until_reopened() {
             left /= 2;
         }
     }
-    // More than the write-ahead log has reserved, and at once: a table would be begun by the write after it, so that
-    // nothing but the log can be what fails.
+    // One write that exceeds the space preallocated for the WAL. Only a later write could trigger a flush, so only the
+    // WAL can fail here.
     let mut batch = WriteBatch::new();
     let large: Vec<u8> = (1..16).flat_map(value).collect();
     batch.put(Space::State, "large", large);
     let failed = engine.write(batch).and_then(|()| sync(&engine));
-    let error = failed.expect_err("a full disk fails a sync");
+    let error = failed.expect_err("a sync fails on a full disk");
     assert!(error.is_no_space() && error.needs_reopen(), "{error}");
     assert_eq!(put(&engine, 1), Err(error.clone()));
     disk.drop_ballast();
-    assert_eq!(sync(&engine), Err(error.clone()), "a retry proves nothing");
+    assert_eq!(
+        sync(&engine),
+        Err(error.clone()),
+        "a retried sync must fail too"
+    );
     assert_eq!(engine.stats().poisoned, Some(error));
     check(&engine, 0..1);
     drop(engine);

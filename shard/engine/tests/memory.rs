@@ -1,4 +1,4 @@
-//! The faults that only the memory engine has.
+//! Tests of the fault injection that only the memory engine has.
 
 use caucus_engine::memory::MemoryEngine;
 use caucus_engine::{Direction, Engine, Error, Reader, Space, SpaceState, WriteBatch};
@@ -30,7 +30,7 @@ fn no_space() -> Error {
 }
 
 #[test]
-fn a_held_sync_covers_what_was_written_before_it_and_no_more() {
+fn held_sync_covers_only_earlier_writes() {
     let engine = MemoryEngine::new();
     engine.hold_syncs();
     put(&engine, "before").expect("write");
@@ -43,18 +43,18 @@ fn a_held_sync_covers_what_was_written_before_it_and_no_more() {
     engine.complete_syncs();
     assert_eq!(first.recv(), Ok(Ok(())));
     assert_eq!(second.recv(), Ok(Ok(())));
-    assert_eq!(engine.stats().syncs, 1, "both in one");
+    assert_eq!(engine.stats().syncs, 1, "both requests share one sync");
     assert_eq!(engine.unsynced_batches(), 1);
     let third = request(&engine);
     assert!(third.try_recv().is_err(), "still held");
     let recovered = engine.crash();
-    assert!(third.recv().is_err(), "a dead process tells nobody");
+    assert!(third.recv().is_err(), "a crash drops pending callbacks");
     assert!(has(&recovered, "before") && has(&recovered, "between"));
     assert!(!has(&recovered, "after"));
 }
 
 #[test]
-fn released_syncs_complete_at_once() {
+fn released_syncs_complete_immediately() {
     let engine = MemoryEngine::new();
     engine.hold_syncs();
     let waiting = request(&engine);
@@ -64,7 +64,7 @@ fn released_syncs_complete_at_once() {
 }
 
 #[test]
-fn a_crashed_engine_is_closed_but_its_snapshots_read_on() {
+fn crashed_engine_is_closed_but_its_snapshots_stay_readable() {
     let engine = MemoryEngine::new();
     put(&engine, "key").expect("write");
     let snapshot = engine.snapshot();
@@ -100,14 +100,14 @@ fn a_failed_sync_is_final() {
     assert!(error.is_no_space() && error.needs_reopen());
     assert_eq!(put(&engine, "refused"), Err(error.clone()));
     assert_eq!(request(&engine).recv(), Ok(Err(error)));
-    assert!(has(&engine, "lost"), "reads go on");
+    assert!(has(&engine, "lost"), "reads still succeed");
     let recovered = engine.crash();
     assert!(has(&recovered, "synced") && !has(&recovered, "lost"));
     put(&recovered, "again").expect("write");
 }
 
 #[test]
-fn low_space_lets_only_essential_batches_pass() {
+fn low_space_accepts_only_essential_batches() {
     let engine = MemoryEngine::new();
     put(&engine, "key").expect("write");
     engine.set_space(SpaceState::Low);
@@ -118,13 +118,13 @@ fn low_space_lets_only_essential_batches_pass() {
     engine.write(vote.essential()).expect("essential");
     let mut delete = WriteBatch::new();
     delete.delete(Space::State, "key");
-    engine.write(delete).expect("deletes pass");
+    engine.write(delete).expect("deletes are accepted");
     engine.set_space(SpaceState::Ok);
     put(&engine, "more").expect("write");
 }
 
 #[test]
-fn old_versions_are_freed_when_nobody_can_see_them() {
+fn old_versions_are_freed_when_no_reader_needs_them() {
     let engine = MemoryEngine::new();
     put(&engine, "key").expect("write");
     request(&engine).recv().expect("called").expect("sync");
@@ -134,7 +134,10 @@ fn old_versions_are_freed_when_nobody_can_see_them() {
         put(&engine, "key").expect("write");
     }
     request(&engine).recv().expect("called").expect("sync");
-    assert!(engine.stats().memtable_bytes > size, "the scan holds them");
+    assert!(
+        engine.stats().memtable_bytes > size,
+        "the scan pins old versions"
+    );
     drop(scan);
     assert_eq!(engine.stats().memtable_bytes, size);
     let mut batch = WriteBatch::new();
@@ -145,7 +148,7 @@ fn old_versions_are_freed_when_nobody_can_see_them() {
 }
 
 #[test]
-fn a_rotten_bit_is_in_all_that_is_read() {
+fn flipped_bit_is_visible_to_all_readers() {
     let engine = MemoryEngine::new();
     put(&engine, "key").expect("write");
     put(&engine, "other").expect("write");
@@ -163,16 +166,16 @@ fn a_rotten_bit_is_in_all_that_is_read() {
     assert_eq!(
         value(&recovered).as_deref(),
         Some(&b"value"[..]),
-        "written anew"
+        "an overwrite clears the corruption"
     );
     let other = recovered.get(Space::State, b"other").expect("get");
     assert_eq!(other.as_deref(), Some(&b"value"[..]));
 }
 
 #[test]
-fn a_number_picks_a_value() {
+fn pick_selects_an_existing_key_by_index() {
     let engine = MemoryEngine::new();
-    assert_eq!(engine.pick(Space::State, 7), None, "nothing is there");
+    assert_eq!(engine.pick(Space::State, 7), None, "the engine is empty");
     for key in ["a", "b", "c"] {
         put(&engine, key).expect("write");
     }
@@ -180,13 +183,13 @@ fn a_number_picks_a_value() {
     delete.delete(Space::State, "a");
     engine.write(delete).expect("write");
     let picked: Vec<_> = (0..4)
-        .map(|n| engine.pick(Space::State, n).expect("two are there"))
+        .map(|n| engine.pick(Space::State, n).expect("two keys exist"))
         .collect();
     assert_eq!(picked, ["b", "c", "b", "c"]);
 }
 
 #[test]
-fn a_spoilt_value_is_found_out_when_it_is_read() {
+fn corrupt_value_is_detected_on_read() {
     let engine = MemoryEngine::new();
     for key in ["a", "key", "z"] {
         put(&engine, key).expect("write");
@@ -199,7 +202,10 @@ fn a_spoilt_value_is_found_out_when_it_is_read() {
         let mut scan = reader
             .scan(Space::State, b"", b"", Direction::Forward)
             .expect("scan");
-        let first = scan.next().expect("it is whole").expect("three");
+        let first = scan
+            .next()
+            .expect("the first key is intact")
+            .expect("three");
         let found = (read, scan.next().map(|_| ()));
         (first.0, found)
     };
@@ -217,11 +223,11 @@ fn a_spoilt_value_is_found_out_when_it_is_read() {
     let recovered = engine.crash();
     corrupt(&recovered);
     put(&recovered, "key").expect("write");
-    assert!(has(&recovered, "key"), "written anew");
+    assert!(has(&recovered, "key"), "an overwrite clears the corruption");
 }
 
 #[test]
-fn a_wiped_disk_has_nothing_and_can_be_written() {
+fn wiped_engine_is_empty_and_writable() {
     let engine = MemoryEngine::new();
     put(&engine, "key").expect("write");
     request(&engine).recv().expect("called").expect("sync");

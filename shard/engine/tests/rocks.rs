@@ -1,4 +1,4 @@
-//! Features that only the RocksDB engine has: files, damage, shared syncs.
+//! Tests specific to the RocksDB engine: files, corruption and group commit.
 
 use caucus_engine::rocks::{Options, RocksEngine};
 use caucus_engine::{Engine, Error, Space, WriteBatch};
@@ -30,7 +30,7 @@ fn sync(engine: &dyn Engine) {
     request(engine).recv().expect("called").expect("sync");
 }
 
-/// The length of the row of numbers from 0 on; none may follow a gap, and both spaces agree.
+/// Returns the number of consecutive keys from 0. Asserts that no key follows a gap and that both spaces agree.
 fn prefix(engine: &dyn Engine) -> u32 {
     let has = |space, number: u32| {
         let value = engine.get(space, &number.to_be_bytes());
@@ -53,11 +53,11 @@ fn newest_wal(path: &Path) -> PathBuf {
         .filter(|path| path.extension().is_some_and(|e| e == "log"))
         .collect();
     logs.sort();
-    logs.pop().expect("a write-ahead log")
+    logs.pop().expect("a WAL file exists")
 }
 
 #[test]
-fn reopens_after_drop_with_everything() {
+fn reopen_after_drop_keeps_all_data() {
     let directory = tempfile::tempdir().expect("directory");
     for round in 0..3 {
         let engine = open(directory.path()).expect("open");
@@ -65,7 +65,7 @@ fn reopens_after_drop_with_everything() {
         for number in round * 10..round * 10 + 10 {
             put(&engine, number);
         }
-        // Not synced: an orderly close loses nothing all the same.
+        // A clean shutdown loses nothing, even without a sync.
     }
     assert_eq!(prefix(&open(directory.path()).expect("open")), 30);
 }
@@ -74,7 +74,7 @@ fn reopens_after_drop_with_everything() {
 fn many_requests_share_a_sync() {
     let directory = tempfile::tempdir().expect("directory");
     let engine = open(directory.path()).expect("open");
-    // The first callback keeps the thread busy until all others have asked.
+    // The first callback blocks the sync thread until all other requests are queued.
     let gate = Arc::new(Barrier::new(2));
     let inside = Arc::clone(&gate);
     engine.sync(Box::new(move |_| {
@@ -99,7 +99,7 @@ fn many_requests_share_a_sync() {
 }
 
 #[test]
-fn a_panicking_callback_stops_nobody_else() {
+fn panicking_callback_does_not_affect_other_syncs() {
     let directory = tempfile::tempdir().expect("directory");
     let engine = open(directory.path()).expect("open");
     engine.sync(Box::new(|_| panic!("planned")));
@@ -108,7 +108,7 @@ fn a_panicking_callback_stops_nobody_else() {
 }
 
 #[test]
-fn unsynced_writes_die_with_the_process_and_synced_ones_dont() {
+fn crash_loses_unsynced_writes_and_keeps_synced_ones() {
     let directory = tempfile::tempdir().expect("directory");
     let engine = open(directory.path()).expect("open");
     put(&engine, 0);
@@ -126,7 +126,7 @@ fn unsynced_writes_die_with_the_process_and_synced_ones_dont() {
 }
 
 #[test]
-fn a_flipped_byte_in_the_log_leaves_a_prefix() {
+fn flipped_byte_in_the_wal_leaves_a_prefix() {
     for part in [1, 5, 9] {
         let directory = tempfile::tempdir().expect("directory");
         let engine = open(directory.path()).expect("open");
@@ -144,7 +144,7 @@ fn a_flipped_byte_in_the_log_leaves_a_prefix() {
         let kept = prefix(&engine);
         let bound = 100 * part as u32 / 10;
         assert!((bound - 3..=bound).contains(&kept), "{kept} of {bound}");
-        // The engine goes on from there.
+        // The engine accepts writes after the recovered prefix.
         for number in kept..200 {
             put(&engine, number);
         }
@@ -169,7 +169,7 @@ fn a_torn_tail_leaves_a_prefix() {
 }
 
 #[test]
-fn refuses_what_it_does_not_know() {
+fn open_rejects_foreign_or_corrupt_directories() {
     let directory = tempfile::tempdir().expect("directory");
     let path = directory.path();
     let kind = |result: Result<RocksEngine, Error>| match result {
@@ -179,7 +179,7 @@ fn refuses_what_it_does_not_know() {
         Err(_) => "other",
     };
     fs::write(path.join("photo.jpg"), b"...").expect("write");
-    assert_eq!(kind(open(path)), "format", "somebody else's files");
+    assert_eq!(kind(open(path)), "format", "unrelated files");
     fs::remove_file(path.join("photo.jpg")).expect("remove");
 
     let engine = open(path).expect("open");
@@ -210,14 +210,18 @@ fn refuses_what_it_does_not_know() {
     fs::write(&manifest, whole).expect("write");
 
     fs::rename(path.join("db"), path.join("gone")).expect("rename");
-    assert_eq!(kind(open(path)), "corruption", "no fresh start");
+    assert_eq!(
+        kind(open(path)),
+        "corruption",
+        "a missing database is not a fresh start"
+    );
 }
 
 #[test]
-fn a_first_open_cut_short_starts_again() {
+fn interrupted_first_open_is_restarted() {
     let directory = tempfile::tempdir().expect("directory");
     drop(open(directory.path()).expect("open"));
-    // The mark is made after it.
+    // The manifest mark is written after the format file.
     for file in ["FORMAT", "MANIFEST-MARK"] {
         fs::remove_file(directory.path().join(file)).expect("remove");
     }

@@ -14,7 +14,7 @@ fn key(number: u32) -> Vec<u8> {
     format!("key {number:06}").into_bytes()
 }
 
-/// Different for each number, and not to be compressed.
+/// Returns incompressible bytes that differ for each number.
 fn value(number: u32, bytes: usize) -> Vec<u8> {
     let mut state = u64::from(number) + 1;
     let mut next = || {
@@ -50,13 +50,13 @@ fn find(bytes: &[u8], wanted: &[u8]) -> Option<usize> {
     bytes.windows(wanted.len()).position(|part| part == wanted)
 }
 
-/// A disk or a file system gives back another block than the one that was asked for. It is whole, so a checksum of what is
-/// in it says nothing.
+/// Simulates a misdirected read, in which the disk or file system returns the wrong block. The block is intact, so a
+/// checksum of its contents alone would pass.
 #[test]
-fn a_block_in_the_wrong_place_is_found_out() {
+fn misplaced_block_is_detected() {
     let directory = tempfile::tempdir().expect("directory");
     let engine = RocksEngine::open(directory.path(), Options::default()).expect("open");
-    // More than a block should have: each has one value.
+    // The values exceed the block size, so each block holds one value.
     put(&engine, Space::State, 0..100, 9000);
     engine.compact().expect("compact");
     drop(engine);
@@ -65,11 +65,15 @@ fn a_block_in_the_wrong_place_is_found_out() {
         panic!("{tables:?}")
     };
     let mut bytes = fs::read(table).expect("read");
-    let at = |number| find(&bytes, &value(number, 9000)).expect("it isn't compressed");
+    let at = |number| find(&bytes, &value(number, 9000)).expect("the value is not compressed");
     let (first, second) = (at(10), at(20));
     let length = at(11) - first;
-    assert_eq!((second - first) % length, 0, "all blocks are of one length");
-    // Before a value stand four bytes of lengths, and the key with eight bytes of RocksDB's.
+    assert_eq!(
+        (second - first) % length,
+        0,
+        "all blocks have the same length"
+    );
+    // A value is preceded by four bytes of lengths, the key, and RocksDB's eight-byte key suffix.
     let begin = 4 + key(0).len() + 8;
     let block = |value: usize| value - begin..value - begin + length;
     let (left, right) = (bytes[block(first)].to_vec(), bytes[block(second)].to_vec());
@@ -102,7 +106,7 @@ fn a_large_value_stays_in_the_cache() {
 }
 
 #[test]
-fn entries_that_are_purged_soon_get_into_no_table() {
+fn promptly_purged_entries_never_reach_a_table() {
     let directory = tempfile::tempdir().expect("directory");
     let options = Options {
         write_buffer_bytes: MIB,
@@ -113,13 +117,13 @@ fn entries_that_are_purged_soon_get_into_no_table() {
     while engine.stats().level0_files == 0 {
         put(&engine, Space::Log, written..written + 8, 16 * KIB);
         written += 8;
-        // Often, as how much fits into a memtable depends on the number of processors.
+        // Purge often, because the capacity of a memtable depends on the number of CPUs.
         if written.is_multiple_of(24) {
             let mut batch = WriteBatch::new();
             batch.delete_range(Space::Log, key(0)..key(written - 8));
             engine.write(batch).expect("write");
         }
-        assert!(written < 10_000, "it is never flushed");
+        assert!(written < 10_000, "the memtable was never flushed");
     }
     let (stats, all) = (engine.stats(), u64::from(written) * 16 * KIB as u64);
     let (bytes, files) = (stats.disk_bytes, stats.level0_files);
@@ -129,9 +133,9 @@ fn entries_that_are_purged_soon_get_into_no_table() {
     );
 }
 
-/// As one is that sends the state to another node.
+/// Such a scan sends a snapshot to another node.
 #[test]
-fn a_scan_of_a_whole_state_leaves_the_cache_alone() {
+fn full_state_scan_does_not_fill_the_cache() {
     let directory = tempfile::tempdir().expect("directory");
     let engine = RocksEngine::open(directory.path(), Options::default()).expect("open");
     put(&engine, Space::State, 0..800, 10 * KIB);
@@ -158,9 +162,9 @@ fn a_scan_of_a_whole_state_leaves_the_cache_alone() {
     assert!(cached < 2 * MIB as u64, "{cached} bytes of 8 MiB");
 }
 
-/// Nobody asks for a sync: it is done by itself, and after a while.
+/// The housekeeping thread records the length periodically, without a sync request.
 #[test]
-fn the_length_of_the_manifest_is_noted_without_a_sync() {
+fn manifest_length_is_recorded_without_a_sync() {
     let directory = tempfile::tempdir().expect("directory");
     let engine = RocksEngine::open(directory.path(), Options::default()).expect("open");
     put(&engine, Space::State, 0..1, 100);
@@ -170,7 +174,7 @@ fn the_length_of_the_manifest_is_noted_without_a_sync() {
     let length =
         || fs::metadata(directory.path().join("db").join(&manifest)).map_or(0, |m| m.len());
     let is_noted = || read("MANIFEST-MARK").starts_with(&format!("{manifest} {} ", length()));
-    // The limit is for a machine that has much else to do.
+    // The timeout allows for a heavily loaded machine.
     let (_waits, ends) = std::sync::mpsc::channel::<()>();
     let looked =
         (0..3000).any(|_| is_noted() || ends.recv_timeout(Duration::from_millis(10)).is_ok());
@@ -190,7 +194,7 @@ fn a_corrupt_table_is_found_in_the_background_and_remembered() {
         drop(engine);
         let table = tables(directory.path()).pop().expect("a table");
         let mut bytes = fs::read(&table).expect("read");
-        let at = find(&bytes, &value(50, 9000)).expect("it isn't compressed");
+        let at = find(&bytes, &value(50, 9000)).expect("the value is not compressed");
         bytes[at] ^= 1;
         fs::write(&table, &bytes).expect("write");
 
@@ -205,7 +209,9 @@ fn a_corrupt_table_is_found_in_the_background_and_remembered() {
         drop(engine);
         let engine = open();
         assert_eq!(engine.stats().corruption.as_ref(), Some(&expected));
-        let error = engine.get(space, &key(50)).expect_err("it is corrupt");
+        let error = engine
+            .get(space, &key(50))
+            .expect_err("the block is corrupt");
         assert_eq!(error.to_string(), format!("storage is corrupt: {expected}"));
     }
 }
@@ -264,7 +270,7 @@ fn a_corrupt_blob_file_is_found_in_the_background_and_named() {
     let mut files = files(directory.path(), "blob").into_iter();
     let file = files.find(|file| *file != intact).expect("a second file");
     let mut bytes = fs::read(&file).expect("read");
-    let at = find(&bytes, &value(150, 9000)[..100]).expect("it is incompressible");
+    let at = find(&bytes, &value(150, 9000)[..100]).expect("the value is incompressible");
     bytes[at] ^= 1;
     fs::write(&file, &bytes).expect("write");
 

@@ -1,4 +1,4 @@
-//! The metrics of a crate, as a table.
+//! Declares the metrics of a crate as a table.
 //!
 //! ```
 //! caucus_metrics::table! {
@@ -14,46 +14,46 @@
 #[doc(hidden)]
 pub use metrics;
 
-/// A metric as it is defined.
+/// The definition of a metric.
 #[derive(Debug, Clone, Copy)]
 pub struct Metric {
-    /// Its name.
+    /// The metric name.
     pub name: &'static str,
-    /// What kind of number it is.
+    /// The metric type.
     pub kind: Kind,
-    /// What it is measured in.
+    /// The unit of measurement.
     pub unit: metrics::Unit,
-    /// The names of its labels.
+    /// The label names.
     pub labels: &'static [&'static str],
-    /// Its meaning, for people.
+    /// The help text.
     pub meaning: &'static str,
 }
 
-/// What a metric does.
+/// The type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// It only rises.
+    /// A value that only increases.
     Counter,
-    /// It rises and falls.
+    /// A value that can increase and decrease.
     Gauge,
-    /// It counts values by their size.
+    /// A distribution of values in buckets.
     Histogram,
 }
 
 impl Kind {
-    /// By the macro of the crate `metrics` that describes one.
+    /// Returns the type for the name of a `describe_*` macro of the `metrics` crate.
     #[doc(hidden)]
     pub const fn described_by(name: &str) -> Kind {
         match name.as_bytes() {
             b"describe_counter" => Kind::Counter,
             b"describe_gauge" => Kind::Gauge,
             b"describe_histogram" => Kind::Histogram,
-            _ => panic!("not a kind of metric"),
+            _ => panic!("unknown metric type"),
         }
     }
 
-    /// As Prometheus calls it under a name. By convention names end in `_total` if they belong to a counter, and only then;
-    /// those that are as others chose them, and break it, have no type.
+    /// Returns the Prometheus type of a metric with this name. By convention, only counters end in `_total`, and all
+    /// counters do. Names taken from other systems that break the convention are untyped.
     pub fn under(self, name: &str) -> &'static str {
         match (self, name.ends_with("_total")) {
             (Kind::Counter, true) => "counter",
@@ -64,7 +64,8 @@ impl Kind {
     }
 }
 
-/// Defines the name of each metric, a table `METRICS` of all, and a function `describe` that gives each its unit and meaning.
+/// Defines a name constant for each metric, a `METRICS` table, and a `describe` function that registers units and help
+/// texts.
 #[macro_export]
 macro_rules! table {
     ($(
@@ -82,7 +83,7 @@ macro_rules! table {
             meaning: $meaning.trim_ascii_start(),
         }),*];
 
-        /// Gives each metric its unit and meaning, and returns them all.
+        /// Registers the unit and help text of each metric, and returns all metrics.
         pub fn describe() -> &'static [$crate::Metric] {
             use $crate::metrics::{self, Unit};
             $(metrics::$kind!($constant, Unit::$unit, $meaning.trim_start());)*
@@ -96,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_type_agrees_with_the_name() {
+    fn prometheus_type_matches_the_name_suffix() {
         for (kind, name, expected) in [
             (Kind::Counter, "a_total", "counter"),
             (Kind::Counter, "a_bytes", "untyped"),

@@ -1,4 +1,4 @@
-//! Questions that wait for their answer on one link.
+//! In-flight requests on one link.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +11,7 @@ use crate::{Frame, Gone, Link, Service};
 
 type Open = HashMap<u64, oneshot::Sender<Bytes>>;
 
-/// The open questions of one link, by id.
+/// The in-flight requests of one link, by id.
 #[derive(Debug, Default)]
 pub struct Calls {
     next: AtomicU64,
@@ -19,9 +19,8 @@ pub struct Calls {
 }
 
 impl Calls {
-    /// Queues a question at once, so that questions asked one after the other leave in that order;
-    /// the future is its answer, or [`Gone`] if the link ends first. Dropping the future forgets the
-    /// question.
+    /// Queues a request immediately, so that requests are sent in call order. The future resolves to the response, or
+    /// to [`Gone`] if the link closes first. Dropping the future abandons the request.
     pub fn ask(
         self: &Arc<Calls>,
         link: &Link,
@@ -36,7 +35,7 @@ impl Calls {
             id,
         };
         link.send_now(Frame::new(service, id, body))?;
-        // `end` may have run between the insertion and now; then nobody would ever answer.
+        // `end` may have run concurrently with the insertion, in which case no response would ever arrive.
         if link.is_gone() {
             return Err(Gone);
         }
@@ -46,12 +45,12 @@ impl Calls {
         })
     }
 
-    /// Hands an answer to its question; gives it back if nobody waits for it.
+    /// Delivers a response to its caller. Returns the frame if no caller is waiting.
     pub fn answer(&self, frame: Frame) -> Option<Frame> {
         let waiting = self.lock().remove(&frame.id);
         match waiting {
             Some(sender) => {
-                // The asker may have given up in this moment; its answer is then of no use.
+                // The caller may have just abandoned the request.
                 let _ = sender.send(frame.body);
                 None
             }
@@ -59,13 +58,13 @@ impl Calls {
         }
     }
 
-    /// The link has ended: no question will be answered.
+    /// Fails all in-flight requests because the link has closed.
     pub fn end(&self) {
         self.lock().clear();
     }
 
     fn lock(&self) -> MutexGuard<'_, Open> {
-        self.open.lock().expect("no panic under this lock")
+        self.open.lock().expect("the mutex is not poisoned")
     }
 }
 

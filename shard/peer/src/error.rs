@@ -1,45 +1,45 @@
-//! Failures between two nodes.
+//! Errors of communication between nodes.
 
-/// The link is closed; nothing more will be sent or arrive on it.
+/// The link is closed and can neither send nor receive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the connection to the peer is closed")]
 pub struct Gone;
 
-/// A reason to have no answer to a call.
+/// The reason a call got no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// No connection could be made: the request was certainly not received.
+    /// The connection attempt failed, so the request was not received.
     #[error("cannot connect to {addr}: {reason}")]
     Unreachable {
         /// The peer's address.
         addr: String,
-        /// The operating system's words.
+        /// The operating system's error message.
         reason: String,
     },
-    /// The connection broke after the request was queued: it may or may not have been received.
-    #[error("the connection to {addr} broke")]
+    /// The connection was lost after the request was queued. The request may have been received.
+    #[error("the connection to {addr} was lost")]
     Broken {
         /// The peer's address.
         addr: String,
     },
-    /// No answer came in time: the request may or may not have been received.
-    #[error("{addr} did not answer in time")]
+    /// The call timed out. The request may have been received.
+    #[error("{addr} did not respond in time")]
     Timeout {
         /// The peer's address.
         addr: String,
     },
-    /// The answer is not what this service answers.
-    #[error("{addr} sent an answer that cannot be read: {reason}")]
+    /// The response is not valid for this service.
+    #[error("{addr} sent a malformed response: {reason}")]
     Malformed {
         /// The peer's address.
         addr: String,
-        /// The fault in it.
+        /// The decoding error.
         reason: String,
     },
 }
 
 impl CallError {
-    /// Whether the peer certainly didn't receive the request.
+    /// Whether the request is known not to have reached the peer.
     pub fn is_unsent(&self) -> bool {
         matches!(self, CallError::Unreachable { .. })
     }

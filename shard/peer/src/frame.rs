@@ -4,18 +4,18 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// The largest body of a frame, in bytes. Above every limit of a request, a batch or a chunk, and above all that one
-/// transaction can read or replace in a group, which is never divided.
+/// The maximum size of a frame body, in bytes. It exceeds the limits on requests, batches and chunks, and the most that
+/// one transaction can read or replace in a group, which is never split.
 pub const FRAME_BYTES_MAX: usize = 256 << 20;
 
-/// Set in [`Frame::service`] of an answer.
+/// The bit that is set in [`Frame::service`] of a response.
 pub const REPLY: u8 = 0x80;
 
 const HEADER_BYTES: usize = 4 + 1 + 8;
-/// Memory that is taken for a frame before it is there.
+/// The maximum memory that is reserved for a frame before its bytes arrive.
 const RESERVE_BYTES_MAX: usize = 4 << 20;
 
-/// The addressee of a frame. Numbers are for ever.
+/// The service that a frame is addressed to. The numbers must never change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Service {
@@ -31,9 +31,9 @@ pub enum Service {
     RaftSnapshot = 5,
     /// Raft heartbeats.
     RaftHeartbeat = 6,
-    /// ReadIndex: whether leaders of Raft groups still lead.
+    /// ReadIndex: leadership confirmation for Raft groups.
     RaftReadIndex = 7,
-    /// Whether a replica of a Raft group has no entries yet.
+    /// Checks whether a Raft replica has an empty log.
     RaftBlank = 8,
     /// Requests to data groups.
     Shard = 16,
@@ -42,7 +42,7 @@ pub enum Service {
 }
 
 impl Service {
-    /// The service of a number, reply bit ignored.
+    /// Returns the service with this number, ignoring the reply bit.
     pub fn from_number(number: u8) -> Option<Service> {
         Some(match number & !REPLY {
             1 => Service::Hello,
@@ -63,16 +63,16 @@ impl Service {
 /// One message on a link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame {
-    /// A [`Service`], with [`REPLY`] set in an answer.
+    /// A [`Service`], with [`REPLY`] set in a response.
     pub service: u8,
-    /// Matches an answer to its question; the service's own otherwise.
+    /// Matches a response to its request. In a one-way frame, the service defines the meaning.
     pub id: u64,
     /// The message.
     pub body: Bytes,
 }
 
 impl Frame {
-    /// A question or a one-way message.
+    /// Creates a request or a one-way message.
     pub fn new(service: Service, id: u64, body: Bytes) -> Frame {
         Frame {
             service: service as u8,
@@ -81,7 +81,7 @@ impl Frame {
         }
     }
 
-    /// The answer to this frame.
+    /// Creates the response to this frame.
     pub fn reply(&self, body: Bytes) -> Frame {
         Frame {
             service: self.service | REPLY,
@@ -90,7 +90,7 @@ impl Frame {
         }
     }
 
-    /// Whether it is an answer.
+    /// Whether the frame is a response.
     pub fn is_reply(&self) -> bool {
         self.service & REPLY != 0
     }
@@ -103,8 +103,8 @@ impl Frame {
         out.put_slice(&self.body);
     }
 
-    /// Takes one whole frame from the front of `buffer`; `None` while it is incomplete; `Err` with
-    /// the claimed length if that is impossible.
+    /// Takes one frame from the front of `buffer`. Returns `None` while the frame is incomplete, and `Err` with the
+    /// declared length if that length is invalid.
     pub(crate) fn decode(buffer: &mut BytesMut) -> Result<Option<Frame>, usize> {
         if buffer.len() < HEADER_BYTES {
             return Ok(None);
@@ -114,7 +114,7 @@ impl Frame {
             return Err(length);
         }
         if buffer.len() < 4 + length {
-            // Not all that is claimed at once: it may be a claim only.
+            // The declared length is untrusted, so reserve it in bounded steps.
             buffer.reserve((4 + length - buffer.len()).min(RESERVE_BYTES_MAX));
             return Ok(None);
         }
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frame_survives_any_cut() {
+    fn frames_decode_when_split_at_any_offset() {
         let frames = [
             Frame::new(Service::Shard, 7, Bytes::from_static(b"hello")),
             Frame::new(Service::RaftVote, u64::MAX, Bytes::new()).reply(Bytes::from_static(b"x")),
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn the_layout_is_frozen() {
+    fn wire_layout_is_stable() {
         let mut out = BytesMut::new();
         Frame::new(Service::Placement, 0x0102, Bytes::from_static(b"ab")).encode(&mut out);
         assert_eq!(
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn an_impossible_length_is_refused() {
+    fn invalid_length_is_rejected() {
         let mut buffer = BytesMut::from(&[0xff; 32][..]);
         assert!(Frame::decode(&mut buffer).is_err());
         let mut buffer = BytesMut::from(&[0; 32][..]);
@@ -182,10 +182,10 @@ mod tests {
             ..proptest::prelude::ProptestConfig::with_cases(2_000)
         })]
 
-        /// Bytes that are no frame, and frames that were damaged: refused or waited for, with little
-        /// memory for what isn't there, and what is read is what stands there.
+        /// Arbitrary bytes and corrupt frames are rejected or treated as incomplete, with bounded allocation. Decoded
+        /// frames re-encode to the same bytes.
         #[test]
-        fn any_bytes_are_read_refused_or_waited_for(
+        fn arbitrary_bytes_are_decoded_rejected_or_incomplete(
             body in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..60),
             changes in proptest::collection::vec(
                 (proptest::prelude::any::<proptest::sample::Index>(), proptest::prelude::any::<u8>()),

@@ -1,10 +1,11 @@
-//! The first frame of a link: who is calling. Who refuses the caller answers with its own, and closes.
+//! The handshake: the first frame of a link identifies the caller. A server that rejects the caller responds with its
+//! own hello and closes the link.
 
 use bytes::Bytes;
 
 /// The newest version of the peer protocol that this build speaks.
 pub const PROTOCOL_VERSION: u32 = 1;
-/// The oldest one.
+/// The oldest version of the peer protocol that this build speaks.
 const OLDEST_VERSION: u32 = 1;
 
 /// Sent by the dialing side before anything else.
@@ -13,23 +14,23 @@ pub struct Hello {
     /// [`PROTOCOL_VERSION`] of the caller.
     #[prost(uint32, tag = "1")]
     pub protocol_version: u32,
-    /// The cluster's configured name: links between clusters are refused.
+    /// The configured cluster name. Links between different clusters are rejected.
     #[prost(string, tag = "2")]
     pub cluster_name: String,
-    /// The calling node; 0 for a client that is no node.
+    /// The id of the calling node, or 0 for a client that is not a node.
     #[prost(uint32, tag = "3")]
     pub node: u32,
-    /// The cluster's id, drawn when it was created; empty as long as it isn't known. Names are chosen by
-    /// people: two clusters may well have the same.
+    /// The random id that the cluster got at creation; empty while unknown. It distinguishes clusters that have the
+    /// same name.
     #[prost(bytes = "bytes", tag = "4")]
     pub cluster_id: Bytes,
-    /// The oldest version that the caller speaks too; 0: only the one above.
+    /// The oldest version that the caller supports; 0 means only `protocol_version`.
     #[prost(uint32, tag = "5")]
     pub oldest_version: u32,
 }
 
 impl Hello {
-    /// Of a node of a cluster whose id isn't known yet; 0: of a client that is no node.
+    /// Creates the hello of a node that does not know its cluster id yet. `node` is 0 for a client that is not a node.
     pub fn new(cluster_name: &str, node: u32) -> Hello {
         Hello {
             protocol_version: PROTOCOL_VERSION,
@@ -40,7 +41,7 @@ impl Hello {
         }
     }
 
-    /// The versions that the sender speaks, from the oldest on.
+    /// Returns the oldest and newest versions that the sender supports.
     fn versions(&self) -> (u32, u32) {
         match self.oldest_version {
             0 => (self.protocol_version, self.protocol_version),
@@ -48,23 +49,27 @@ impl Hello {
         }
     }
 
-    /// A reason to have no link between us and them.
+    /// Returns the reason to reject a link with this peer, if any.
     pub(crate) fn refusal(&self, theirs: &Hello) -> Option<String> {
         let ((oldest, newest), (their_oldest, their_newest)) = (self.versions(), theirs.versions());
         if their_newest < oldest || newest < their_oldest {
             return Some(format!(
-                "it speaks versions {their_oldest} to {their_newest} of the peer protocol, not {oldest} to {newest}"
+                "the peer supports protocol versions {their_oldest} to {their_newest}, not {oldest} to {newest}"
             ));
         }
         if self.cluster_name != theirs.cluster_name {
             return Some(format!(
-                "it belongs to cluster `{}`, not `{}`",
+                "the peer belongs to cluster `{}`, not `{}`",
                 theirs.cluster_name, self.cluster_name
             ));
         }
         let known = !self.cluster_id.is_empty() && !theirs.cluster_id.is_empty();
-        (known && self.cluster_id != theirs.cluster_id)
-            .then(|| format!("it belongs to another cluster `{}`", theirs.cluster_name))
+        (known && self.cluster_id != theirs.cluster_id).then(|| {
+            format!(
+                "the peer belongs to another cluster `{}`",
+                theirs.cluster_name
+            )
+        })
     }
 }
 
@@ -73,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clusters_keep_apart() {
+    fn peers_of_other_clusters_are_rejected() {
         let hello = |name: &str, id: &'static [u8]| Hello {
             protocol_version: PROTOCOL_VERSION,
             cluster_name: name.to_owned(),
@@ -83,7 +88,7 @@ mod tests {
         };
         let ours = hello("a", b"1");
         assert_eq!(ours.refusal(&hello("a", b"1")), None);
-        // A node that is new here can't know the id yet.
+        // A joining node does not know the id yet.
         assert_eq!(ours.refusal(&hello("a", b"")), None);
         assert_eq!(hello("a", b"").refusal(&ours), None);
         let refused = |theirs: &Hello| ours.refusal(theirs).unwrap();

@@ -1,4 +1,4 @@
-//! Connections between nodes: frames over one socket in each direction of a pair of nodes.
+//! Connections between nodes. Each pair of nodes exchanges frames over one socket per direction.
 //!
 //! ```text
 //!   Peers ── Peer(addr) ──dial──▶ Link ═══ socket ═══ Link ◀── Server(listener)
@@ -26,23 +26,21 @@
 //! let hello = Hello::new("example", 0);
 //! let peers = Peers::new(Arc::new(TcpNet::default()), hello, PeersOptions::default());
 //! let peer = peers.peer(&addr);
-//! let asked = peer.call(Service::Shard, "hello".into(), Duration::from_secs(10));
-//! assert_eq!(asked.await.unwrap(), "hello");
+//! let response = peer.call(Service::Shard, "hello".into(), Duration::from_secs(10));
+//! assert_eq!(response.await.unwrap(), "hello");
 //! # Ok::<(), std::io::Error>(()) })?;
 //! # Ok::<(), std::io::Error>(())
 //! ```
 //!
-//! A frame is `length | service | id | body`. Everything that nodes say to each other (Raft, the
-//! oracle, forwarded requests) travels in frames of the same link. A link's writer takes all that
-//! waits in its queue and writes it with one system call: that is the only batching, so a frame
-//! leaves at once when the link is idle and gathers with others when it is not.
+//! A frame is `length | service | id | body`. All traffic between nodes (Raft, the oracle, forwarded requests) is
+//! multiplexed as frames on the same link. A link's writer drains its queue and writes it with one system call. There
+//! is no other batching, so a frame is sent immediately on an idle link and is batched on a busy one.
 //!
-//! HTTP/2 is deliberately absent here: a frame costs no header compression, no flow-control window
-//! and no per-stream state, which is what a put or a heartbeat would mostly consist of. The bytes
-//! of the bodies are protobuf, as everywhere. TLS wraps the socket behind [`Net`].
+//! The protocol avoids HTTP/2 because header compression, flow-control windows and per-stream state would dominate the
+//! cost of a put or a heartbeat. Bodies are protobuf. TLS wraps the socket behind [`Net`].
 //!
-//! Invariants: frames of one link arrive in the order in which they were queued; a queue, a frame and
-//! a connection attempt have limits; a link that lost one frame is gone as a whole.
+//! Invariants: the frames of a link arrive in queue order; queues, frames and connection attempts are bounded; a link
+//! that loses a frame is closed.
 
 mod call;
 mod error;

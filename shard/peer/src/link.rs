@@ -1,4 +1,4 @@
-//! One connection: a queue with a writer task, and a reader task that hands frames on.
+//! One connection: a queue with a writer task, and a reader task that dispatches frames.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -10,11 +10,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{Frame, Gone, Hello, Socket};
 
-/// Frames that may wait for the writer of one link.
+/// The maximum number of frames in the send queue of a link.
 const QUEUE_FRAMES_MAX: usize = 8192;
-/// Frames written with one system call.
+/// The maximum number of frames written with one system call.
 const WRITE_FRAMES_MAX: usize = 512;
-/// The write buffer is given back to the allocator above this.
+/// The maximum capacity of the write buffer that is kept between writes.
 const WRITE_BUFFER_KEPT_BYTES: usize = 1 << 20;
 
 /// One end of a connection. Cheap to share; closed when its tasks end.
@@ -23,16 +23,15 @@ pub struct Link {
     id: u64,
     queue: mpsc::Sender<Frame>,
     gone: CancellationToken,
-    /// Theirs; on the dialing side only from who refuses us.
+    /// The peer's hello. The dialing side receives one only when it is rejected.
     hello: OnceLock<Hello>,
-    /// One of both sides doesn't want it.
+    /// Whether either side has rejected the link.
     refused: AtomicBool,
 }
 
 impl Link {
-    /// Starts the two tasks of a socket. `on_frame` sees every arriving frame, in order, and must
-    /// not block; after it returned `false` the link is closed. `on_end` runs once, when no more
-    /// frame will arrive.
+    /// Starts the reader and writer tasks of a socket. `on_frame` receives every frame in order and must not block;
+    /// returning `false` closes the link. `on_end` runs once, after the last frame.
     pub(crate) fn start<F, E>(socket: Box<dyn Socket>, mut on_frame: F, on_end: E) -> Arc<Link>
     where
         F: FnMut(&Arc<Link>, Frame) -> bool + Send + 'static,
@@ -67,7 +66,7 @@ impl Link {
         link
     }
 
-    /// Unique among the links of this process, for ever.
+    /// Returns an id that is never reused within this process.
     pub fn id(&self) -> u64 {
         self.id
     }
@@ -81,8 +80,8 @@ impl Link {
         }
     }
 
-    /// Queues a frame if there is room; a link whose queue is full is closed, because its peer
-    /// doesn't keep up and a frame that is silently lost would break its order.
+    /// Queues a frame without waiting. A full queue closes the link: the peer is not keeping up, and dropping a frame
+    /// silently would break ordering.
     pub fn send_now(&self, frame: Frame) -> Result<(), Gone> {
         self.queue.try_send(frame).map_err(|_| {
             self.close();
@@ -90,28 +89,27 @@ impl Link {
         })
     }
 
-    /// Ends both tasks; the other side sees the connection close.
+    /// Stops both tasks and closes the connection.
     pub fn close(&self) {
         self.gone.cancel();
     }
 
-    /// Whether the link has ended.
+    /// Whether the link is closed.
     pub fn is_gone(&self) -> bool {
         self.gone.is_cancelled()
     }
 
-    /// Completes when the link has ended.
+    /// Completes when the link is closed.
     pub async fn gone(&self) {
         self.gone.cancelled().await
     }
 
-    /// The greeting of the side that dialed this link; set on the accepting side before any other
-    /// frame is handed on.
+    /// Returns the hello of the dialing side. The accepting side sets it before dispatching any other frame.
     pub fn hello(&self) -> Option<&Hello> {
         self.hello.get()
     }
 
-    /// Whether one of the two nodes refuses the other; nothing but that is said on such a link.
+    /// Whether either node has rejected the other. Such a link carries only the hellos.
     pub(crate) fn is_refused(&self) -> bool {
         self.refused.load(Ordering::Relaxed)
     }
@@ -126,7 +124,7 @@ async fn write_frames(mut socket: WriteHalf<Box<dyn Socket>>, mut queue: mpsc::R
     let mut frames = Vec::with_capacity(WRITE_FRAMES_MAX);
     let mut out = BytesMut::new();
     while queue.recv_many(&mut frames, WRITE_FRAMES_MAX).await > 0 {
-        // Whoever is ready to run now may have a frame for this system call too.
+        // Yield so that runnable tasks can add their frames to this write.
         tokio::task::yield_now().await;
         while frames.len() < WRITE_FRAMES_MAX
             && let Ok(frame) = queue.try_recv()
@@ -137,7 +135,7 @@ async fn write_frames(mut socket: WriteHalf<Box<dyn Socket>>, mut queue: mpsc::R
             frame.encode(&mut out);
         }
         if let Err(error) = socket.write_all(&out).await {
-            tracing::debug!(%error, "a peer link ended while writing");
+            tracing::debug!(%error, "failed to write to a peer link");
             return;
         }
         if out.capacity() > WRITE_BUFFER_KEPT_BYTES {
@@ -162,7 +160,7 @@ async fn read_frames(
                 }
                 Ok(None) => break,
                 Err(length) => {
-                    tracing::warn!(length, "a peer sent a frame of an impossible length");
+                    tracing::warn!(length, "peer sent a frame with an invalid length");
                     return;
                 }
             }

@@ -13,17 +13,17 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Socket for T {}
 
-/// Makes connections. Passed in, so that a simulation can take its place.
+/// Opens connections. The simulator injects its own implementation.
 pub trait Net: Send + Sync + 'static {
     /// Connects to `addr` (`host:port`).
     fn connect(&self, addr: String) -> BoxFuture<'static, io::Result<Box<dyn Socket>>>;
 }
 
-/// TCP of the operating system.
+/// The operating system's TCP stack.
 #[derive(Debug, Clone, Default)]
 pub struct TcpNet {
-    /// Outgoing sockets are bound to this address (a free port), so that a firewall rule can tell
-    /// the nodes of one machine apart.
+    /// The local address of outgoing sockets (with an ephemeral port), so that firewall rules can distinguish nodes on
+    /// one machine.
     pub bind: Option<IpAddr>,
 }
 
@@ -63,14 +63,14 @@ impl Net for TcpNet {
     }
 }
 
-/// A peer that acknowledges nothing for so long is gone. Else TCP sends again after ever longer pauses, of up to two
-/// minutes, and as long stays silent when the peer is back.
+/// A peer that acknowledges nothing for this long is considered dead. Otherwise TCP's retransmission backoff grows to
+/// two minutes, and the connection stalls that long after the peer returns.
 const SILENT_MAX: Duration = Duration::from_secs(5);
 
-/// Sets a connection up as links need it: small frames leave at once, and a peer that has gone is noticed.
+/// Configures a connection for a link: disables Nagle's algorithm and enables dead-peer detection.
 pub fn set_up(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    // Who only listens finds out too.
+    // Keepalives let a side that only receives detect a dead peer too.
     sockopt::set_socket_keepalive(stream, true)?;
     #[cfg(target_os = "linux")]
     {
@@ -81,9 +81,9 @@ pub fn set_up(stream: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// Takes connections. Passed in, so that a simulation can take its place.
+/// Accepts connections. The simulator injects its own implementation.
 pub trait Listener: Send + 'static {
-    /// The next connection, and whose it is, for the log.
+    /// Returns the next connection and its remote address for logging.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Socket>, String)>>;
 }
 

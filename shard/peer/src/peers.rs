@@ -1,4 +1,4 @@
-//! The dialing side: one link to each peer, made when first needed, made again when lost.
+//! The dialing side: one link per peer, connected on first use and reconnected when lost.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -10,23 +10,23 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::{CallError, Calls, Frame, Gone, Hello, Link, Net, Service, Socket};
 
-/// Takes the frames that arrive on a link and are no answer to a call.
+/// Handles incoming frames that are not responses to calls.
 pub trait Handler: Send + Sync + 'static {
-    /// One frame, in the link's order. Must not block: it runs in the link's reader.
+    /// Handles one frame, in link order. Runs in the link's reader task and must not block.
     fn frame(&self, link: &Arc<Link>, frame: Frame);
 
-    /// The id of the cluster, for a hello; empty as long as it isn't known.
+    /// Returns the cluster id for the handshake; empty while unknown.
     fn cluster_id(&self) -> Bytes {
         Bytes::new()
     }
 }
 
-/// Settings of the dialing side.
+/// Options of the dialing side.
 #[derive(Debug, Clone)]
 pub struct PeersOptions {
-    /// A connection attempt that takes longer has failed.
+    /// The timeout of a connection attempt.
     pub connect_timeout: Duration,
-    /// After a failed attempt calls fail at once for this long, instead of trying again each.
+    /// How long calls fail fast after a failed connection attempt.
     pub retry_after: Duration,
 }
 
@@ -45,11 +45,11 @@ pub struct Peers {
     peers: Mutex<HashMap<String, Arc<Peer>>>,
 }
 
-/// The beginning of all links of this process.
+/// The dialing state that all links of this process share.
 struct Caller {
     net: Arc<dyn Net>,
     hello: Hello,
-    /// Known later than the rest of the hello.
+    /// Set later than the other fields of the hello.
     cluster_id: OnceLock<Bytes>,
     options: PeersOptions,
 }
@@ -64,7 +64,7 @@ impl Caller {
 }
 
 impl Peers {
-    /// Nothing is connected yet.
+    /// Creates the peer table without connecting.
     pub fn new(net: Arc<dyn Net>, hello: Hello, options: PeersOptions) -> Arc<Peers> {
         let caller = Caller {
             net,
@@ -78,20 +78,20 @@ impl Peers {
         })
     }
 
-    /// From now on peers of other clusters are refused by their id too. Counts once.
+    /// Sets the cluster id, after which peers with another id are rejected. Only the first call has an effect.
     pub fn set_cluster_id(&self, id: Bytes) {
-        // It is for ever, so a second one is the same.
+        // The id never changes, so a second call passes the same value.
         let _ = self.caller.cluster_id.set(id);
     }
 
-    /// The id of the cluster; empty as long as it isn't known.
+    /// Returns the cluster id; empty while unknown.
     pub fn cluster_id(&self) -> Bytes {
         self.caller.hello().cluster_id
     }
 
-    /// The peer at an address (`host:port`); connects only when it is used.
+    /// Returns the peer at an address (`host:port`). Connects on first use.
     pub fn peer(&self, addr: &str) -> Arc<Peer> {
-        let mut peers = self.peers.lock().expect("no panic under this lock");
+        let mut peers = self.peers.lock().expect("the mutex is not poisoned");
         if let Some(peer) = peers.get(addr) {
             return peer.clone();
         }
@@ -107,7 +107,7 @@ impl Peers {
     /// Closes every link.
     pub async fn close(&self) {
         let peers: Vec<_> = {
-            let mut map = self.peers.lock().expect("no panic under this lock");
+            let mut map = self.peers.lock().expect("the mutex is not poisoned");
             map.drain().map(|(_, peer)| peer).collect()
         };
         for peer in peers {
@@ -127,14 +127,14 @@ pub struct Peer {
 
 #[derive(Default)]
 struct State {
-    /// The last one, also when it is gone.
+    /// The latest lane, even if its link has closed.
     lane: Option<Lane>,
     failed: Option<(Instant, CallError)>,
-    /// The time at which the last lane was found refused.
+    /// The time at which the latest lane was found to be rejected.
     refused: Option<Instant>,
 }
 
-/// A link to a peer with its open questions.
+/// A link to a peer with its in-flight requests.
 #[derive(Clone)]
 pub struct Lane {
     addr: Arc<str>,
@@ -144,8 +144,8 @@ pub struct Lane {
 }
 
 impl Lane {
-    /// Queues a question at once; the future is its answer. Questions of one lane arrive in the
-    /// order in which they were asked.
+    /// Queues a request immediately and returns a future of its response. The requests of one lane arrive in call
+    /// order.
     pub fn ask(
         &self,
         service: Service,
@@ -160,7 +160,7 @@ impl Lane {
         }
     }
 
-    /// The reason that no answer will come any more.
+    /// Returns the error for calls on a closed link.
     fn broken(&self) -> CallError {
         let addr = self.addr.to_string();
         match self.refusal() {
@@ -169,14 +169,14 @@ impl Lane {
         }
     }
 
-    /// The reason of the peer to refuse us, if it does.
+    /// Returns the reason why the peer rejected this node, if it did.
     fn refusal(&self) -> Option<String> {
         let theirs = self.link.hello()?;
         let reason = self.caller.hello().refusal(theirs);
-        Some(reason.unwrap_or_else(|| "it refuses us".to_owned()))
+        Some(reason.unwrap_or_else(|| "the peer rejected the connection".to_owned()))
     }
 
-    /// The link under it.
+    /// Returns the underlying link.
     pub fn link(&self) -> &Arc<Link> {
         &self.link
     }
@@ -188,7 +188,7 @@ impl Peer {
         &self.addr
     }
 
-    /// Asks and waits for the answer, `limit` at most, the time for connecting included.
+    /// Sends a request and waits for the response. `limit` includes the time to connect.
     pub async fn call(
         &self,
         service: Service,
@@ -198,7 +198,7 @@ impl Peer {
         let deadline = Instant::now() + limit;
         let lane = match timeout_at(deadline, self.lane()).await {
             Ok(lane) => lane?,
-            Err(_) => return Err(self.unreachable("connecting takes too long".to_owned())),
+            Err(_) => return Err(self.unreachable("the connection attempt timed out".to_owned())),
         };
         let answer = lane.ask(service, body)?;
         timeout_at(deadline, answer)
@@ -206,15 +206,14 @@ impl Peer {
             .unwrap_or_else(|_| Err(self.timed_out()))
     }
 
-    /// The error of an answer that didn't come in time.
+    /// Returns the error for a call that timed out.
     pub fn timed_out(&self) -> CallError {
         CallError::Timeout {
             addr: self.addr.to_string(),
         }
     }
 
-    /// A link of its own to this peer, for a protocol that keeps its own account of what is open.
-    /// Frames that arrive on it go to `handler`.
+    /// Opens a dedicated link for a protocol that tracks its own in-flight requests. Incoming frames go to `handler`.
     pub async fn open(&self, handler: Arc<dyn Handler>) -> Result<Arc<Link>, CallError> {
         let socket = self.connect().await?;
         let on_frame = move |link: &Arc<Link>, frame| {
@@ -224,19 +223,18 @@ impl Peer {
         self.start(socket, on_frame, || ())
     }
 
-    /// A lane of its own, for bulk that shall not stand in the way of other questions.
+    /// Opens a dedicated lane, so that bulk transfers do not delay other requests.
     pub async fn own_lane(&self) -> Result<Lane, CallError> {
         let socket = self.connect().await?;
         self.make_lane(socket)
     }
 
-    /// The reason that this peer and we can't be linked, by the last attempt: they belong to
-    /// different clusters.
+    /// Returns the reason why the last handshake was rejected, such as a cluster mismatch.
     pub async fn refusal(&self) -> Option<String> {
         self.state.lock().await.lane.as_ref()?.refusal()
     }
 
-    /// The shared lane to this peer; connects if there is none.
+    /// Returns the shared lane to this peer, connecting if necessary.
     pub async fn lane(&self) -> Result<Lane, CallError> {
         let mut state = self.state.lock().await;
         if let Some(lane) = state.lane.as_ref().filter(|lane| !lane.link.is_gone()) {
@@ -259,9 +257,9 @@ impl Peer {
             Ok(socket) => socket,
             Err(error) => {
                 state.lane = None;
-                // Said once, not at each of the attempts that follow.
+                // Log only the first of consecutive failures.
                 if state.failed.is_none() {
-                    tracing::warn!(addr = %self.addr, %error, "a peer is out of reach");
+                    tracing::warn!(addr = %self.addr, %error, "peer is unreachable");
                 }
                 state.failed = Some((Instant::now(), error.clone()));
                 return Err(error);
@@ -270,7 +268,7 @@ impl Peer {
         let lane = self.make_lane(socket)?;
         state.lane = Some(lane.clone());
         if state.failed.take().is_some() {
-            tracing::info!(addr = %self.addr, "a peer is within reach again");
+            tracing::info!(addr = %self.addr, "peer is reachable again");
         }
         Ok(lane)
     }
@@ -280,7 +278,10 @@ impl Peer {
         let (answering, ending) = (calls.clone(), calls.clone());
         let on_frame = move |_: &Arc<Link>, frame| {
             if let Some(late) = answering.answer(frame) {
-                tracing::trace!(service = late.service, "an answer that nobody waits for");
+                tracing::trace!(
+                    service = late.service,
+                    "dropping a response without a caller"
+                );
             }
             true
         };
@@ -324,7 +325,7 @@ impl Peer {
             if frame.service != Service::Hello as u8 {
                 return on_frame(link, frame);
             }
-            // Only who refuses us says hello.
+            // The accepting side sends a hello only to reject the link.
             if let Ok(theirs) = Hello::decode(frame.body) {
                 link.greet(theirs, true);
             }

@@ -10,20 +10,19 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{Frame, Handler, Hello, Link, Listener, Service};
 
-/// A refused caller has this long to read why.
+/// How long a rejected link stays open, so that the caller can read the reason.
 const REFUSED_LINGER: Duration = Duration::from_secs(1);
 
-/// Settings of the accepting side.
+/// Options of the accepting side.
 #[derive(Debug, Clone)]
 pub struct ServerOptions {
-    /// Only links of this cluster are taken.
+    /// Only links from this cluster are accepted.
     pub cluster_name: String,
-    /// More links than this wait to be accepted.
+    /// The maximum number of open links. Further connections wait to be accepted.
     pub links_max: usize,
 }
 
-/// Accepts links until `shutdown`, hands their frames to `handler`, and returns when the last link
-/// has ended.
+/// Accepts links until `shutdown` and passes their frames to `handler`. Returns when the last link has closed.
 pub async fn serve(
     mut listener: impl Listener,
     options: ServerOptions,
@@ -43,7 +42,7 @@ pub async fn serve(
         let (stream, from) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                // Usually: out of file descriptors. Others are being closed meanwhile.
+                // The usual cause is file descriptor exhaustion, which passes as other connections close.
                 tracing::warn!(%error, "cannot accept a peer link");
                 tokio::time::sleep(std::time::Duration::from_millis(50)).await;
                 continue;
@@ -57,7 +56,7 @@ pub async fn serve(
         let shutdown = shutdown.clone();
         tasks.spawn(async move {
             tokio::select! {
-                () = link.gone() => tracing::debug!(%from, "a peer link ended"),
+                () = link.gone() => tracing::debug!(%from, "peer link closed"),
                 () = shutdown.cancelled() => link.close(),
             }
             drop(permit);
@@ -76,13 +75,13 @@ fn on_frame(cluster_name: &str, handler: &dyn Handler, link: &Arc<Link>, frame: 
         return true;
     }
     if frame.service != Service::Hello as u8 {
-        tracing::warn!("a peer link began without a hello");
+        tracing::warn!("peer link did not start with a hello");
         return false;
     }
     let theirs = match Hello::decode(frame.body) {
         Ok(theirs) => theirs,
         Err(error) => {
-            tracing::warn!(%error, "a peer sent a hello that cannot be read");
+            tracing::warn!(%error, "failed to decode a peer's hello");
             return false;
         }
     };
@@ -92,13 +91,13 @@ fn on_frame(cluster_name: &str, handler: &dyn Handler, link: &Arc<Link>, frame: 
     };
     let refusal = ours.refusal(&theirs);
     if let Some(reason) = &refusal {
-        tracing::warn!(node = theirs.node, reason, "a peer is refused");
+        tracing::warn!(node = theirs.node, reason, "rejected a peer");
         refuse(link, &ours);
     }
     link.greet(theirs, refusal.is_some())
 }
 
-/// Says who we are. The link stays open until that has been written.
+/// Sends this node's hello to a rejected caller, and keeps the link open long enough to write it.
 fn refuse(link: &Arc<Link>, ours: &Hello) {
     let hello = Bytes::from(ours.encode_to_vec());
     let link = link.clone();

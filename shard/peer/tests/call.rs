@@ -1,4 +1,4 @@
-//! Calls: one limit for all that they take.
+//! Tests that one timeout covers all phases of a call.
 
 use std::io;
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-/// A peer that takes its time to be connected to, and then never answers.
+/// A peer that connects slowly and then never responds.
 struct Slow {
     connect: Duration,
-    /// The other ends: a closed one would be another error.
+    /// Keeps the remote ends open, because a closed end would cause a different error.
     ends: mpsc::UnboundedSender<DuplexStream>,
 }
 
@@ -44,7 +44,7 @@ fn peers(connect: Duration) -> (Arc<Peers>, mpsc::UnboundedReceiver<DuplexStream
 }
 
 #[tokio::test]
-async fn connecting_and_waiting_share_one_limit() {
+async fn connecting_and_waiting_share_one_timeout() {
     let limit = Duration::from_millis(1600);
     let (peers, mut ends) = peers(limit * 3 / 4);
     let began = Instant::now();
@@ -55,14 +55,17 @@ async fn connecting_and_waiting_share_one_limit() {
     let took = began.elapsed();
     let addr = "slow:1".to_owned();
     assert_eq!(answer, Err(CallError::Timeout { addr }));
-    assert!(ends.try_recv().is_ok(), "it was connected");
-    // With a limit for each it would be 1.75 times the limit.
+    assert!(
+        ends.try_recv().is_ok(),
+        "the connection must have been established"
+    );
+    // Separate timeouts would take 1.75 times the limit.
     assert!((limit..limit * 3 / 2).contains(&took), "{took:?}");
     peers.close().await;
 }
 
 #[tokio::test]
-async fn a_connection_that_takes_too_long_is_no_sent_request() {
+async fn connect_timeout_leaves_the_request_unsent() {
     let limit = Duration::from_millis(50);
     let (peers, mut ends) = peers(Duration::from_secs(60));
     let answer = peers

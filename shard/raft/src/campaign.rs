@@ -1,26 +1,26 @@
-//! Elections: the replicas that stand, and their times.
+//! Election timing: which replica campaigns, and when.
 //!
-//! A group is to have a new leader soon after it has lost the old one, and slow disks must not keep it from getting one.
-//! openraft has one time for both: a follower's lease, after which it votes against a silent leader, is the longest
-//! election timeout, and a vote that takes longer than the shortest one is given up. So openraft is given times in which a
-//! slow disk can save a vote ([`PATIENCE`]), and the leases are kept here:
+//! A group must elect a new leader soon after losing the old one, and slow disks must not prevent the election.
+//! openraft ties both to one setting: the leader lease, after which a follower votes against a silent leader, is the
+//! maximum election timeout, and a vote that takes longer than the minimum is abandoned. openraft therefore gets
+//! timeouts long enough for a slow disk to persist a vote ([`PATIENCE`]), and this module implements the lease:
 //!
-//! - **A follower gives its leader a lease** of the longest election timeout of the settings, from each sign of life on.
-//!   While it lasts the follower refuses its vote (`net::receive`); then openraft's own lease is passed over.
-//! - **Then the followers take turns**, so that two don't take each other's votes:
+//! - **A follower grants its leader a lease** of the configured maximum election timeout from each heartbeat or append.
+//!   During the lease it rejects vote requests (`net::receive`). Afterwards, openraft's own lease is bypassed.
+//! - **The followers then campaign in turns**, to avoid split votes:
 //!
 //! ```text
-//!   last heard ──── lease ────┬─ turn ─┬─ turn ─┬─ turn ─┬─▶
+//!   last contact ── lease ────┬─ turn ─┬─ turn ─┬─ turn ─┬─▶
 //!                             │ first  │ second │ first  │
 //! ```
 //!
-//! - **An election that brings no leader is repeated** after the shortest election timeout, the next one after twice as
-//!   long, and so on: at some time it is long enough for the disks there are.
+//! - **A failed election is retried** after the minimum election timeout, with exponential backoff, so that the timeout
+//!   eventually suffices for slow disks.
 //!
-//! A replica whose node is short of disk space skips the first turns, so that a replica with room wins if one can.
+//! A replica whose node is short of disk space skips the first turns, so that a replica with space wins if one can.
 //!
-//! Who has the turn asks all others whether they would vote for it (a pre-vote), which changes nothing if they wouldn't:
-//! they hear the leader, or have more of the log.
+//! The campaigning replica starts with a pre-vote, which has no effect if the other voters still have a leader or a
+//! longer log.
 
 use std::time::Duration;
 
@@ -32,38 +32,40 @@ use tokio::time::Instant;
 use crate::types::Raft;
 use crate::{Group, wire};
 
-/// The time that saving a vote may take, with a sync before it, and for which a leader goes without a confirmed append
-/// before it takes no more proposals.
+/// The time allowed for persisting a vote, including a preceding sync. It is also how long a leader accepts proposals
+/// without an acknowledged append.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(4);
-/// The pause after a failed election becomes longer so many times.
+/// The maximum number of times that the backoff after a failed election doubles.
 const DOUBLINGS_MAX: u64 = 3;
-/// Turns that a replica skips while its node is short of disk space. Each other voter has a turn in that time, in a group of up to five.
+/// The number of turns that a replica skips while its node is short of disk space. In a group of up to five, every
+/// other voter gets a turn in that time.
 const LOW_SPACE_TURNS: u32 = 6;
-/// No replica has this id.
+/// A replica id that is never assigned.
 const NOBODY: u64 = u64::MAX;
 
-/// The times of one node's replicas.
+/// The election timing of one node's replicas.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Turns {
-    /// So long after its last sign of life nobody votes against a leader.
+    /// The time after the last contact with the leader during which no replica votes against it.
     pub(crate) lease: Duration,
-    /// So long after an election that brought no leader comes the next.
+    /// The initial backoff after a failed election.
     pub(crate) pause: Duration,
-    /// Enough for an election on a machine that has much else to do: two that stand at once take each other's votes.
+    /// The length of a turn. It must fit an election on a loaded machine, because concurrent candidates split the vote.
     pub(crate) turn: Duration,
 }
 
-/// The elections since there was a leader, as one replica has seen them.
+/// The failed elections that one replica has seen since the last leader.
 #[derive(Debug, Default)]
 pub(crate) struct Elections {
-    /// The latest term in which somebody stood, and since when it is known.
+    /// The latest term with a candidate, and the time at which it was first seen.
     latest: Option<(u64, Instant)>,
-    /// The first one.
+    /// The first term without a leader.
     first: u64,
 }
 
 impl Elections {
-    /// Another term without a leader, or the same one still: since when, and how many there were before.
+    /// Records a term without a leader. Returns when the term was first seen, and the number of leaderless terms before
+    /// it.
     fn without_leader(&mut self, term: u64, now: Instant) -> (Instant, u64) {
         let since = match self.latest {
             Some((latest, since)) if latest == term => since,
@@ -79,7 +81,7 @@ impl Elections {
 }
 
 impl Turns {
-    /// Whether a replica that doesn't lead is to stand for election now.
+    /// Returns whether a non-leader replica should campaign now.
     pub(crate) fn is_due(&self, group: &Group) -> bool {
         let heard = group.heard.silence();
         let silence = heard.unwrap_or_else(|| group.heard.age());
@@ -88,7 +90,7 @@ impl Turns {
         let vote = wire::Vote::from(metrics.vote);
         let mut elections = group.heard.elections();
         let over = match vote.committed {
-            // A group that never had a leader.
+            // The group has never had a leader.
             _ if vote.term == 0 => Some(silence),
             true => {
                 *elections = Elections::default();
@@ -100,7 +102,7 @@ impl Turns {
             }
         };
         let Some(over) = over else { return false };
-        // It is saving a vote that openraft doesn't speak of yet: an election is under way.
+        // The replica is persisting a vote that openraft does not report yet, so an election is in progress.
         if vote.term > 0 && !group.log.supports_leader(vote.term, vote.replica) {
             return false;
         }
@@ -109,13 +111,13 @@ impl Turns {
             return false;
         }
         let voters = metrics.membership_config.voter_ids();
-        // Who led before this replica was started may be there again.
+        // A leader from before this replica started may be running again, so it keeps its turn.
         let is_gone = |voter: &u64| *voter == vote.replica && vote.committed && heard.is_some();
         let voters = voters.filter(|voter| !is_gone(voter)).collect();
         self.has_turn(over, voters, group.replica(), group.id())
     }
 
-    /// The head start of the other voters over a replica with this disk space.
+    /// Returns how long a replica with this disk space lets the other voters campaign first.
     fn delay(&self, space: SpaceState, voters: usize) -> Duration {
         match space != SpaceState::Ok && voters > 1 {
             true => self.turn * LOW_SPACE_TURNS,
@@ -123,13 +125,13 @@ impl Turns {
         }
     }
 
-    /// The pause after an election with so many others before it that brought no leader either.
+    /// Returns the backoff after a failed election that followed `before` other failed ones.
     fn pause_after(&self, before: u64) -> Duration {
         self.pause * (1 << before.min(DOUBLINGS_MAX))
     }
 
-    /// Whether it is the turn of `replica` among the voters that are left, `over` after the first turn began. Groups begin
-    /// with different ones, so that one node doesn't get all that another one led.
+    /// Returns whether it is the turn of `replica` among the remaining voters, `over` after the first turn began. Each
+    /// group starts with a different voter, so that one node does not inherit all leaderships of a failed node.
     fn has_turn(&self, over: Duration, mut voters: Vec<u64>, replica: u64, group: u32) -> bool {
         voters.sort_unstable();
         let number = over.as_millis() / self.turn.as_millis().max(1) + u128::from(group);
@@ -138,12 +140,13 @@ impl Turns {
     }
 }
 
-/// Stands for election, if the others would vote for this replica.
+/// Starts an election with a pre-vote.
 pub(crate) async fn stand(raft: &Raft) {
     let vote = raft.server_metrics().borrow_watched().vote;
-    // openraft asks nobody while its own lease lasts, but for a leader that hands over: to nobody in particular.
+    // openraft does not campaign during its own lease unless leadership is being transferred, so this simulates a
+    // transfer to a nonexistent replica.
     let hand_over = TransferLeaderRequest::new(vote, NOBODY, None);
-    // An error is that of a replica that has stopped, which its users hear elsewhere.
+    // An error means that the replica has stopped, which is reported elsewhere.
     if raft.handle_transfer_leader(hand_over).await.is_ok() {
         let _ = raft.trigger().elect(true).await;
     }
@@ -159,7 +162,7 @@ mod tests {
         turn: Duration::from_millis(100),
     };
 
-    /// The one of replicas 1 to 3 that has the turn after `ms`; replica 2 led.
+    /// Returns the replicas among 1 to 3 whose turn it is after `ms`. Replica 2 is the former leader.
     fn whose(ms: u64, group: u32) -> Vec<u64> {
         let over = Duration::from_millis(ms);
         let has = |replica: &u64| TURNS.has_turn(over, vec![3, 1], *replica, group);
@@ -167,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn one_at_a_time_has_the_turn_and_each_gets_it() {
+    fn voters_take_turns_one_at_a_time() {
         for (ms, first, second) in [(0, 1, 3), (99, 1, 3), (100, 3, 1), (200, 1, 3)] {
             assert_eq!(whose(ms, 4), [first], "{ms}");
             assert_eq!(whose(ms, 5), [second], "{ms}, another group");
@@ -182,12 +185,12 @@ mod tests {
     }
 
     #[test]
-    fn a_group_without_others_elects_nobody() {
+    fn no_replica_has_a_turn_without_voters() {
         assert!(!TURNS.has_turn(Duration::from_secs(1), Vec::new(), 1, 0));
     }
 
     #[test]
-    fn pauses_between_failed_elections_become_longer_up_to_what_a_vote_may_take() {
+    fn election_backoff_doubles_up_to_a_limit() {
         let begun = Instant::now();
         let at = |ms| begun + Duration::from_millis(ms);
         let mut elections = Elections::default();

@@ -1,16 +1,15 @@
-//! Confirming leadership: one round for all that wait.
+//! Leadership confirmation (ReadIndex), with one round shared by all waiting callers.
 //!
-//! A confirmation is a quorum round that began after it was asked for, in which a majority supports
-//! this replica as the leader of its term (`net::read_index` argues why that is enough), and the state
-//! machine having applied an entry of that term. With the first such entry all that earlier leaders
-//! committed is applied; what this one committed is acknowledged only after it is applied here. So a
-//! look at the state sees all that was acknowledged when the confirmation was asked for.
+//! A confirmation has two parts: a quorum round, started after the request, in which a majority supports this replica
+//! as the leader of its term (`net::read_index` explains why that suffices), and an applied entry of that term. Once
+//! such an entry is applied, so is everything that earlier leaders committed, and this leader acknowledges its own
+//! entries only after applying them. A read of the state therefore sees every write acknowledged before the request.
 //!
-//! While one round runs, those who come gather for the next: a round that had begun already would say
-//! nothing about them.
+//! Callers that arrive during a round wait for the next one, because a round that has already started proves nothing
+//! about them.
 //!
-//! A follower that has a question can send its answer to the round along with it ([`Backing`]). Of three voters the two are a
-//! majority, and both have looked at their votes after the question came up: that is all that a round shows.
+//! A follower can piggyback its own response on a request ([`Backing`]). With three voters, the follower and the leader
+//! are a majority, and both have checked their votes after the request arose, which is all that a round proves.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,23 +28,23 @@ use crate::types::{Raft, StoredMembership};
 use crate::wire::{LeaderCheck, To};
 use crate::{ConfirmError, Leadership, metrics};
 
-/// Applying what is committed takes no longer than this, or the replica is in trouble.
+/// The maximum wait for committed entries to be applied. A longer delay means that the replica is unhealthy.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Proof that this replica led when it was asked for, and had applied an entry of its term.
+/// Proof that this replica was the leader at the time of the request, and had applied an entry of its term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Confirmed {
-    /// The term it leads in.
+    /// The leader's term.
     pub term: u64,
 }
 
-/// The word of a follower that it had voted in no later term, when a question had come up already. It serves for that
-/// question alone.
+/// A follower's statement that it had not voted in a later term, made after a request arose. It is valid only for that
+/// request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Backing {
-    /// The term.
+    /// The latest term in which the follower has voted.
     pub term: u64,
-    /// The follower.
+    /// The follower's replica id.
     pub replica: u64,
 }
 
@@ -99,13 +98,13 @@ impl Confirmer {
     }
 
     fn members(&self) -> Arc<StoredMembership> {
-        // Cloned at once: while it is borrowed, openraft's core may wait.
+        // Clone immediately, because a held borrow can block openraft's core.
         let metrics = self.raft.server_metrics();
         metrics.borrow_watched().membership_config.clone()
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic under this lock")
+        self.state.lock().expect("the mutex is not poisoned")
     }
 
     async fn run(self: Arc<Self>) {
@@ -128,7 +127,7 @@ impl Confirmer {
                 .confirm_seconds
                 .record(started.elapsed().as_secs_f64());
             for sender in waiting {
-                // Whoever gave up meanwhile needs no answer.
+                // The caller may have stopped waiting.
                 let _ = sender.send(result.clone());
             }
         }
@@ -137,7 +136,7 @@ impl Confirmer {
     async fn round(&self) -> Result<Confirmed, ConfirmError> {
         let led = *self.leadership.borrow();
         if self.leadership.has_changed().is_err() {
-            return Err(ConfirmError::Stopped("it is shut down".to_owned()));
+            return Err(ConfirmError::Stopped("shut down".to_owned()));
         }
         if !led.here || !self.log.supports_leader(led.term, self.replica) {
             let leader = led.leader.filter(|_| !led.here);
@@ -150,7 +149,7 @@ impl Confirmer {
         Ok(Confirmed { term: led.term })
     }
 
-    /// Whether a majority supports this replica as the leader of `term`.
+    /// Checks that a majority supports this replica as the leader of `term`.
     async fn supported(&self, term: u64) -> Result<(), ConfirmError> {
         let membership = self.members();
         let configs: Vec<BTreeSet<u64>> = membership.membership().get_joint_config().clone();
@@ -170,12 +169,13 @@ impl Confirmer {
                 self.leader_checks.ask(member.node, check, tally.clone());
             }
         }
-        // Each question is answered, or its time passes; without a voter's node nobody counts it.
+        // Every check completes or times out. Dropping this reference also ends the wait if a voter's node is unknown
+        // and the voter is never counted.
         drop(tally);
         result.await.unwrap_or(Err(ConfirmError::NoQuorum))
     }
 
-    /// Waits until an entry of `term` is applied: a new leader's first, soon after its election.
+    /// Waits until an entry of `term` is applied, which happens soon after a leader's election.
     async fn applied(&self, term: u64) -> Result<(), ConfirmError> {
         if self.applied_term.load(Ordering::Relaxed) >= term {
             return Ok(());
@@ -183,12 +183,12 @@ impl Confirmer {
         let mut metrics = self.raft.metrics();
         let applied = async {
             loop {
-                // Not openraft's word: what it takes for applied may not be in the engine yet.
+                // openraft's applied index is not used, because those entries may not be in the engine yet.
                 if self.view.term() >= term {
                     return Ok(());
                 }
                 if metrics.changed().await.is_err() {
-                    return Err(ConfirmError::Stopped("it is shut down".to_owned()));
+                    return Err(ConfirmError::Stopped("shut down".to_owned()));
                 }
             }
         };

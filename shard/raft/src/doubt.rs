@@ -1,31 +1,33 @@
-//! Replicas that have lost a part of their log.
+//! Quarantine of replicas that have lost part of their log.
 //!
-//! The synced marks show most losses at the start of a replica (`log::mark`), but they lag by a second. What was lost of
-//! that second shows when the replica hears its leader: a heartbeat names the last entry that the replica has confirmed to
-//! this very leader. Who hasn't got it stops. It isn't filled up again: it may have promised what it has forgotten, and a
-//! majority with it could lack what was acknowledged. The mark is set to what is missing, so it stays stopped.
+//! The synced marks detect most losses when a replica starts (`log::mark`), but they lag by a second. A loss within
+//! that second is detected on contact with the leader, because a heartbeat names the last entry that the replica
+//! acknowledged to that leader. A replica that lacks the entry stops. It is not backfilled: it may have forgotten
+//! promises, and a quorum that includes it could lack acknowledged writes. Its mark is raised to the missing entry, so
+//! that it stays stopped after a restart.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
 use crate::wire::LogId;
 
-/// The replicas of a node that are in doubt.
+/// The quarantined replicas of a node.
 #[derive(Debug, Default)]
 pub(crate) struct Doubts(Mutex<BTreeMap<(u32, u64), Option<LogId>>>);
 
 impl Doubts {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(u32, u64), Option<LogId>>> {
-        self.0.lock().expect("no panic under this lock")
+        self.0.lock().expect("the mutex is not poisoned")
     }
 
-    /// Notes a replica; `missing` is the entry that it is known to have had, if it is one. False if it was noted before.
+    /// Quarantines a replica. `missing` is the lost entry, if known. Returns false if the replica was already
+    /// quarantined.
     pub(crate) fn note(&self, group: u32, replica: u64, missing: Option<LogId>) -> bool {
         let before = self.lock().insert((group, replica), missing);
         before.is_none()
     }
 
-    /// The entry that a replica has lost, if it was found out by that.
+    /// Returns the lost entry for which a replica was quarantined, if any.
     pub(crate) fn missing(&self, group: u32, replica: u64) -> Option<LogId> {
         self.lock().get(&(group, replica)).copied().flatten()
     }

@@ -1,94 +1,94 @@
-//! Errors for the user of a group.
+//! The errors returned by this crate.
 
-/// A reason for a proposal to have no answer.
+/// The failure of a proposal.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// This replica doesn't lead, or not in the named term: the command was not appended.
-    #[error("this replica does not lead the group in that term")]
+    /// This replica is not the leader in the given term. The command was not appended.
+    #[error("this replica is not the leader of the group in that term")]
     NotLeader {
         /// The leader's node, if known.
         leader: Option<u32>,
     },
-    /// Leadership was lost after the command was appended: it may be committed, now or later.
-    #[error("leadership was lost while the command was under way")]
+    /// Leadership was lost after the command was appended. The command may be committed, now or later.
+    #[error("leadership was lost while the command was in flight")]
     Unknown,
     /// The replica has stopped.
     #[error("the replica has stopped: {0}")]
     Stopped(String),
 }
 
-/// A reason not to confirm leadership.
+/// The failure of a leadership confirmation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfirmError {
-    /// This replica doesn't lead.
-    #[error("this replica does not lead the group")]
+    /// This replica is not the leader.
+    #[error("this replica is not the leader of the group")]
     NotLeader {
         /// The leader's node, if known.
         leader: Option<u32>,
     },
-    /// No majority answered in time.
-    #[error("no majority of the group answered in time")]
+    /// No quorum responded in time.
+    #[error("no quorum of the group responded in time")]
     NoQuorum,
     /// The replica has stopped.
     #[error("the replica has stopped: {0}")]
     Stopped(String),
 }
 
-/// A reason not to hand a lead over.
+/// The failure of a leadership transfer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
-    /// This replica doesn't lead.
-    #[error("this replica does not lead the group")]
+    /// This replica is not the leader.
+    #[error("this replica is not the leader of the group")]
     NotLeader,
-    /// The other replica has no vote in this group.
-    #[error("that replica is no voter of the group")]
+    /// The target replica is not a voter.
+    #[error("the target replica is not a voter of the group")]
     NoVoter,
-    /// The lead is being handed over already.
-    #[error("the lead is being handed over already")]
+    /// Another transfer is in progress.
+    #[error("a leadership transfer is already in progress")]
     UnderWay,
-    /// The other replica lacks entries.
-    #[error("that replica lacks entries and did not get them in time")]
+    /// The target replica is lagging.
+    #[error("the target replica is lagging and did not catch up in time")]
     Behind,
-    /// Nobody leads yet: the group goes on after an election.
-    #[error("that replica did not take the lead in time")]
+    /// The group has no leader yet, and recovers through an election.
+    #[error("the target replica did not become the leader in time")]
     Untaken,
     /// This replica has stopped.
     #[error("the replica has stopped: {0}")]
     Stopped(String),
 }
 
-/// A reason for a replica not to open, or to stop.
+/// A failure to start or remove a replica.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
     /// The engine failed.
     #[error(transparent)]
     Engine(#[from] caucus_engine::Error),
-    /// The stored data contradict themselves. The replica stays stopped and keeps its data.
-    #[error("replica {replica} of group {group} is in doubt: {reason}")]
+    /// The stored data is inconsistent. The replica stays stopped and keeps its data.
+    #[error("replica {replica} of group {group} is quarantined: {reason}")]
     InDoubt {
         /// The group.
         group: u32,
         /// The replica.
         replica: u64,
-        /// The finding.
+        /// A description of the inconsistency.
         reason: String,
     },
-    /// The replica was removed from here. Ids are never given twice: whoever wants it back has an old map.
-    #[error("replica {replica} of group {group} was removed from here")]
+    /// The replica was removed from this node. Ids are never reused, so the caller has a stale map.
+    #[error("replica {replica} of group {group} was removed from this node")]
     Removed {
         /// The group.
         group: u32,
         /// The replica.
         replica: u64,
     },
-    /// openraft gave up.
+    /// openraft reported a fatal error.
     #[error("replica {replica} of group {group} cannot run: {reason}")]
     Fatal {
         /// The group.
         group: u32,
         /// The replica.
         replica: u64,
-        /// Its reason.
+        /// The cause.
         reason: String,
     },
 }

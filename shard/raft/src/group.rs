@@ -1,4 +1,4 @@
-//! A running replica, as its node uses it.
+//! The handle of a running replica.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,10 +24,10 @@ use crate::transfer::Door;
 use crate::types::{Member, Payload, Raft, Reply, committed};
 use crate::{Backing, ConfirmError, Confirmed, ProposeError};
 
-/// A log may become so many times as long as else for the sake of replicas that get the state.
+/// The factor by which a log may exceed its limit to retain entries for replicas that are receiving a snapshot.
 const NEEDED_FACTOR: u64 = 16;
 
-/// The leader of a group, as far as one replica knows.
+/// One replica's view of its group's leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Leadership {
     /// The latest term seen.
@@ -38,16 +38,16 @@ pub struct Leadership {
     pub leader: Option<u32>,
 }
 
-/// The position of a replica.
+/// The log and apply progress of a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Progress {
     /// The last index in the log.
     pub last: u64,
     /// The last index known to be committed.
     pub committed: u64,
-    /// The last index whose changes readers see.
+    /// The last index whose changes are visible to readers.
     pub applied: u64,
-    /// The cause, in words for an operator, if the replica has stopped.
+    /// The cause, as a message for operators, if the replica has stopped.
     pub stopped: Option<String>,
 }
 
@@ -120,28 +120,28 @@ impl Group {
         ProposeError::Stopped(self.log.stop.reason(fatal))
     }
 
-    /// The group's id.
+    /// Returns the group id.
     pub fn id(&self) -> u32 {
         self.id
     }
 
-    /// This replica's id.
+    /// Returns the replica id.
     pub fn replica(&self) -> u64 {
         self.replica
     }
 
-    /// The state as applied so far.
+    /// Returns a view of the applied state.
     pub fn view(&self) -> &StateView {
         &self.view
     }
 
-    /// A reader of this replica's state waits for what the entry at `index` changes. Followers write their states in large
-    /// batches, a little later than they could, unless they are told so.
+    /// Signals that a reader is waiting for the entry at `index`. Followers otherwise delay state writes briefly to
+    /// form larger batches.
     pub fn hurry(&self, index: u64) {
         self.view.hurry(index);
     }
 
-    /// Gives a new group its first members. To be called on one replica; on others, or again, it does
+    /// Sets the initial members of a new group. Call this on one replica; on other replicas, or a second time, it does
     /// nothing.
     pub fn initialize(
         &self,
@@ -158,14 +158,14 @@ impl Group {
         match self.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
             Err(RaftError::APIError(InitializeError::NotInMembers(_))) => Err(
-                ProposeError::Stopped("it is not among the group's first members".to_owned()),
+                ProposeError::Stopped("it is not one of the group's initial members".to_owned()),
             ),
             Err(RaftError::Fatal(fatal)) => Err(self.stopped(&fatal)),
         }
     }
 
-    /// Queues a command, if this replica leads in `term`; the future is the state machine's reply.
-    /// Commands of one caller enter the log in the order of these calls.
+    /// Queues a command if this replica is the leader in `term`, and returns a future of the state machine's reply. The
+    /// commands of one caller enter the log in call order.
     pub async fn propose(
         &self,
         term: u64,
@@ -182,7 +182,7 @@ impl Group {
             .map_err(|fatal| self.stopped(&fatal))?;
         let meters = self.meters.clone();
         Ok(async move {
-            // Dropped unanswered: the core ended with the proposal under way.
+            // A dropped responder means that the Raft core stopped with the proposal in flight.
             let result = match answer.await {
                 Ok(Ok(response)) => Ok(response.data),
                 Ok(Err(error)) => Err(failure(error, &meters)),
@@ -199,14 +199,14 @@ impl Group {
         })
     }
 
-    /// Confirms that this replica leads, by a quorum round that begins after this call, and that its
-    /// state has all that was acknowledged before. Shared by all who wait.
+    /// Confirms, with a quorum round that starts after this call, that this replica is the leader and that its state
+    /// includes all previously acknowledged writes. Concurrent callers share a round.
     pub async fn confirm(&self) -> Result<Confirmed, ConfirmError> {
         self.confirmer.confirm().await
     }
 
-    /// What this replica can say for its leader now, to be sent along with a question that has come up before; `None`: it
-    /// follows nobody, or has stopped.
+    /// Returns this follower's current support for its leader, to piggyback on a request that arose earlier. Returns
+    /// `None` if the replica has no leader or has stopped.
     pub fn backing(&self) -> Option<Backing> {
         let led = self.leadership();
         led.leader.filter(|_| !led.here)?;
@@ -216,28 +216,28 @@ impl Group {
         })
     }
 
-    /// As [`Group::confirm`], at once, as of when the question came up that brings a follower's word. `None`: that isn't
-    /// enough, and it takes a round.
+    /// Like [`Group::confirm`], but completes immediately using a follower's piggybacked support, as of the time its
+    /// request arose. Returns `None` if a full round is needed.
     pub fn confirm_by(&self, backing: Backing) -> Option<Confirmed> {
         self.confirmer.confirm_by(backing)
     }
 
-    /// The leader, as far as this replica knows now. A hint: only [`Group::confirm`] is proof.
+    /// Returns the last known leader. This is only a hint; [`Group::confirm`] gives proof.
     pub fn leadership(&self) -> Leadership {
         *self.leadership.borrow()
     }
 
-    /// Follows who leads.
+    /// Subscribes to leadership changes.
     pub fn watch_leadership(&self) -> watch::Receiver<Leadership> {
         self.leadership.clone()
     }
 
-    /// The number of leaders that this replica has seen come since it was started.
+    /// Returns the number of leader changes that this replica has seen since it started.
     pub fn leader_changes(&self) -> u64 {
         self.leaders.load(Ordering::Relaxed)
     }
 
-    /// The position of this replica.
+    /// Returns the progress of this replica.
     pub fn progress(&self) -> Progress {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -245,22 +245,22 @@ impl Group {
         Progress {
             last: metrics.last_log_index.unwrap_or(0),
             committed: metrics.local_committed.map_or(0, |id| id.index),
-            // Not openraft's word: what it takes for applied may not be in the engine yet.
+            // openraft's applied index is not used, because those entries may not be in the engine yet.
             applied: self.log.applied(),
             stopped: fatal.map(|fatal| self.log.stop.reason(fatal)),
         }
     }
 
-    /// Begins to hand the lead to another replica, whatever that costs: the group waits for an election if that one lags.
-    /// [`Group::transfer_lead`] takes care.
+    /// Starts a leadership transfer unconditionally. If the target is lagging, the group waits for an election.
+    /// [`Group::transfer_lead`] avoids that.
     pub async fn hand_over(&self, to: u64) -> Result<(), ProposeError> {
         let begun = self.raft.trigger().transfer_leader(to).await;
         begun.map_err(|fatal| self.stopped(&fatal))
     }
 
-    /// Cuts the log if it is longer than `log_bytes_max`, leaving about `log_bytes_kept`; more while another replica
-    /// gets the state and will need what follows, up to [`NEEDED_FACTOR`] times the limit or the size of that
-    /// state, and while there is space.
+    /// Purges the log down to about `log_bytes_kept` if it exceeds `log_bytes_max`. While disk space allows, the
+    /// entries after a snapshot in transfer are retained, up to [`NEEDED_FACTOR`] times the limit or the size of the
+    /// snapshot.
     pub(crate) async fn trim_log(&self, log_bytes_max: u64, log_bytes_kept: u64) {
         let (bytes, cut) = self.log.purgeable(log_bytes_kept);
         let Some(cut) = cut.filter(|_| bytes > log_bytes_max && !self.log.stop.has_stopped())
@@ -276,30 +276,30 @@ impl Group {
         let flushed = match self.flushed(cut).await {
             Ok(flushed) => flushed,
             Err(error) => {
-                tracing::debug!(group = self.id, %error, "the log cannot be trimmed");
+                tracing::debug!(group = self.id, %error, "failed to purge the Raft log");
                 return;
             }
         };
-        // openraft purges what a snapshot covers. The snapshot names the state as it is flushed, so it costs
-        // nothing; the purge of what is new in it follows in a later round, when it is noted. A group that
-        // writes more between two rounds than it may keep is never covered up to its cut.
+        // openraft purges only entries that a snapshot covers. A snapshot just records the flushed position, so it
+        // costs nothing, and the entries that it newly covers are purged in a later round. A group that writes more per
+        // round than it may keep is never covered up to its purge point.
         let trigger = self.raft.trigger();
         let covered = self.raft.metrics().borrow_watched().snapshot;
         let covered = covered.map_or(0, |covered| covered.index);
         let mut done = Ok(());
         if covered > 0 {
-            // After a start openraft takes all that was applied for covered.
+            // After a restart, openraft treats all applied entries as covered.
             done = trigger.purge_log(cut.min(covered).min(flushed)).await;
         }
         if covered < cut {
             done = done.and(trigger.snapshot().await);
         }
         if let Err(error) = done {
-            tracing::debug!(group = self.id, %error, "the log cannot be trimmed");
+            tracing::debug!(group = self.id, %error, "failed to purge the Raft log");
         }
     }
 
-    /// The last index that the state needs no more from the log. If that isn't `wanted` yet, the state is flushed.
+    /// Returns the last index that is durable in the state. Flushes the state first if that index is below `wanted`.
     async fn flushed(&self, wanted: u64) -> Result<u64, caucus_engine::Error> {
         let index = || {
             Ok(applied::flushed(&self.view)?
@@ -311,8 +311,8 @@ impl Group {
             return Ok(flushed);
         }
         if let Err(error) = applied::flush(self.view.engine()).await {
-            // On a full disk the log is the more in the way.
-            tracing::debug!(group = self.id, %error, "the state cannot be flushed");
+            // Purge what is possible anyway, which matters most on a full disk.
+            tracing::debug!(group = self.id, %error, "failed to flush the state");
             return Ok(flushed);
         }
         index()
@@ -325,7 +325,7 @@ fn failure(
 ) -> ProposeError {
     match error {
         ClientWriteError::ForwardToLeader(forward) => {
-            tracing::debug!(reason = ?forward.reason, "a command is refused");
+            tracing::debug!(reason = ?forward.reason, "proposal rejected");
             if forward.reason == ForwardReason::LeaseExpired {
                 meters.expired.increment(1);
             }
@@ -341,8 +341,8 @@ fn failure(
     }
 }
 
-/// Translates openraft's metrics into a [`Leadership`]; ends with the replica, and ends it when its state is found
-/// damaged.
+/// Spawns a task that translates openraft's metrics into a [`Leadership`]. The task ends with the replica, and stops
+/// the replica if its state is corrupt.
 fn follow_leadership(
     log: Arc<Log>,
     raft: Raft,
@@ -387,7 +387,7 @@ fn follow_leadership(
         if let Some(reason) = log.stop.finish() {
             tracing::error!(group, replica, reason, "a replica has stopped");
         }
-        // A replica that has stopped leads no more, whatever it said last.
+        // A stopped replica is not the leader, whatever its last metrics said.
         sender.send_modify(|last| {
             last.here = false;
             last.leader = None;

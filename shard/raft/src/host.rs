@@ -1,4 +1,4 @@
-//! The replicas of a node: what they share, and their life.
+//! The replicas of a node: their shared resources and their lifecycle.
 
 mod recovery;
 
@@ -29,10 +29,10 @@ use crate::state::{Adapter, Damage, Places, StateMachine, StateView, applied, wr
 use crate::types::Raft;
 use crate::{Contact, Group, HostError, Options, metrics, pulse};
 
-/// Logs are trimmed, marks written and gauges set this often.
+/// The interval at which logs are purged, marks are written and gauges are updated.
 const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
 
-/// The parts of a [`Host`].
+/// The dependencies of a [`Host`].
 pub struct HostParts {
     /// The node's engine.
     pub engine: Arc<dyn Engine>,
@@ -40,9 +40,9 @@ pub struct HostParts {
     pub peers: Arc<Peers>,
     /// The addresses of nodes.
     pub directory: Arc<dyn Directory>,
-    /// Settings.
+    /// The Raft options.
     pub options: Options,
-    /// The file of the synced marks; `None` if the engine keeps nothing.
+    /// The path of the synced mark file, or `None` for a non-persistent engine.
     pub marks: Option<PathBuf>,
 }
 
@@ -66,7 +66,7 @@ pub struct Host {
 }
 
 impl Host {
-    /// Reads what the node has; starts no replica yet.
+    /// Loads the node's replica metadata without starting any replica.
     pub fn open(parts: HostParts) -> Result<Arc<Host>, HostError> {
         let places = Arc::new(Places::open(parts.engine.clone())?);
         let marks = Marks::open(parts.marks).map_err(|error| HostError::InDoubt {
@@ -105,27 +105,27 @@ impl Host {
         Ok(host)
     }
 
-    /// Takes the frames of the Raft services.
+    /// Returns the handler for incoming Raft frames.
     pub fn inbox(&self) -> Arc<Inbox> {
         self.inbox.clone()
     }
 
-    /// The replicas that have data here, running or not.
+    /// Returns the replicas that have data on this node, running or not.
     pub fn stored(&self) -> Vec<(u32, u64)> {
         self.places.replicas()
     }
 
-    /// Whether a replica was here and was removed.
+    /// Returns whether a replica was removed from this node.
     pub fn has_removed(&self, group: u32, replica: u64) -> Result<bool, HostError> {
         Ok(self.places.was_wiped(group, replica)?)
     }
 
-    /// A running replica.
+    /// Returns a running replica.
     pub fn group(&self, group: u32, replica: u64) -> Option<Group> {
         self.lock().get(&(group, replica)).cloned()
     }
 
-    /// All running replicas.
+    /// Returns all running replicas.
     pub fn groups(&self) -> Vec<Group> {
         self.lock().values().cloned().collect()
     }
@@ -135,9 +135,9 @@ impl Host {
         group.contact(self.options.contact_timeout())
     }
 
-    /// Whether one of a group's first members may begin with an empty log: the others say that nothing was committed
-    /// yet, so it can't have lost anything. `others`: their replicas and peer addresses. False also if too many of them
-    /// don't answer within `limit`; then it is to be asked again.
+    /// Returns whether an initial member of a group may start with an empty log, because the other members report that
+    /// nothing has been committed. `others` lists their replica ids and peer addresses. Also returns false if too few
+    /// respond within `limit`, in which case the caller should retry.
     pub async fn is_first_start(
         &self,
         group: u32,
@@ -147,10 +147,10 @@ impl Host {
         nothing_committed(&self.peers, group, others, limit).await
     }
 
-    /// Starts a replica, with the data it has or with none.
+    /// Starts a replica with its stored data, if any.
     ///
-    /// Boxed, as are others of this crate that are called now and then: a caller that polls such a future itself would
-    /// have all of openraft compiled once more.
+    /// This and the crate's other infrequently called futures are boxed. Otherwise each calling crate would compile all
+    /// of openraft again.
     pub fn start(
         &self,
         group: u32,
@@ -265,7 +265,7 @@ impl Host {
         })
     }
 
-    /// The same; gives back what was running.
+    /// Stops a replica and returns it, if it was running.
     async fn end(&self, group: u32, replica: u64) -> Option<Group> {
         let ended = self.lock().remove(&(group, replica));
         self.inbox.remove(group, replica);
@@ -280,20 +280,20 @@ impl Host {
         ended
     }
 
-    /// Stops a replica and removes its data, for good: it never starts here again.
+    /// Stops a replica and permanently removes its data. The replica can never start on this node again.
     pub async fn wipe(&self, group: u32, replica: u64) -> Result<(), HostError> {
         if let Some(ended) = self.end(group, replica).await {
             ended.log.give_up().await;
         }
-        // Before the log goes: a mark without its log would put the replica in doubt.
+        // Remove the mark first, because a mark without its log would quarantine the replica.
         self.marks.forget(group, replica);
         self.doubts.forget(group, replica);
         self.write_marks(Vec::new()).await;
         Ok(self.places.wipe(group, replica)?)
     }
 
-    /// Hands all leads over to other nodes, that of the group with the lowest number last, and stands for none from now on;
-    /// how many are still here at the deadline.
+    /// Transfers all leaderships to other nodes, the lowest group id last, and stops campaigning. Returns the number of
+    /// groups that this node still leads at the deadline.
     pub fn give_up_leads(&self, deadline: Instant) -> BoxFuture<'_, usize> {
         Box::pin(async move {
             let groups = self.groups();
@@ -306,7 +306,7 @@ impl Host {
         })
     }
 
-    /// Stops all replicas and makes what they wrote durable.
+    /// Stops all replicas and makes their writes durable.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.stop_all())
     }
@@ -317,9 +317,9 @@ impl Host {
         for (group, replica) in running {
             self.stop(group, replica).await;
         }
-        // Else the next start would apply again what isn't flushed.
+        // Otherwise the next start would have to reapply the unflushed entries.
         if let Err(error) = applied::flush(&self.engine).await {
-            tracing::warn!(%error, "the states cannot be flushed");
+            tracing::warn!(%error, "failed to flush the state");
         }
         let (sender, synced) = tokio::sync::oneshot::channel();
         self.engine.sync(Box::new(move |result| {
@@ -327,13 +327,13 @@ impl Host {
         }));
         match synced.await {
             Ok(Ok(())) => self.write_marks(Vec::new()).await,
-            Ok(Err(error)) => tracing::warn!(%error, "the last sync failed"),
-            Err(_) => tracing::warn!("the engine closed before the last sync"),
+            Ok(Err(error)) => tracing::warn!(%error, "the final sync failed"),
+            Err(_) => tracing::warn!("the engine closed before the final sync"),
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(u32, u64), Group>> {
-        self.groups.lock().expect("no panic under this lock")
+        self.groups.lock().expect("the mutex is not poisoned")
     }
 
     async fn run_maintenance(self: Arc<Self>) {
@@ -350,7 +350,7 @@ impl Host {
         }
     }
 
-    /// Beside the rest of the housekeeping: on a slow disk a flush may take long.
+    /// Purges logs in a separate task from the other maintenance, because a flush can take long on a slow disk.
     async fn trim_logs(self: Arc<Self>) {
         let (max, kept) = (self.options.log_bytes_max, self.options.log_bytes_kept);
         let mut tick = tokio::time::interval(HOUSEKEEPING_EVERY);
@@ -368,11 +368,12 @@ impl Host {
     async fn write_marks(&self, groups: Vec<Group>) {
         groups.iter().for_each(|group| self.mark(group));
         if let Err(error) = self.marks.clone().flush().await {
-            tracing::warn!(%error, "the synced mark cannot be written");
+            tracing::warn!(%error, "failed to write the synced mark");
         }
     }
 
-    /// The mark of a replica that has lost entries keeps them, so that it doesn't start again.
+    /// Updates a replica's synced mark. The mark of a replica that has lost entries includes them, so that it cannot
+    /// start again.
     fn mark(&self, group: &Group) {
         let (id, replica) = (group.id(), group.replica());
         let missing = self.doubts.missing(id, replica);
@@ -404,7 +405,8 @@ fn gauge(groups: &[Group], in_doubt: usize) {
     ::metrics::gauge!(metrics::IN_DOUBT).set(in_doubt as f64);
 }
 
-/// openraft's settings. Snapshots and purges are ours to start: see `Group::trim_log`. So are elections, see `campaign`.
+/// Builds openraft's configuration. This crate triggers snapshots and purges (`Group::trim_log`) and elections
+/// (`campaign`) itself.
 fn config(options: &Options) -> Result<Config, HostError> {
     let patience = PATIENCE.as_millis() as u64;
     let lease = options.election_timeout_ms_max.max(patience + 1);

@@ -1,11 +1,11 @@
-//! Many Raft groups in one process: openraft behind our own log, wire and state.
+//! Multi-Raft: many Raft groups in one process, built on openraft with custom log storage, transport and state storage.
 //!
 //! ```text
-//!            Group (propose, confirm, leadership)        one a replica
+//!            Group (propose, confirm, leadership)        one per replica
 //!              │
 //!   openraft ──┼── log/    one writer and one fsync for all groups
-//!              ├── net/    appends, votes, ReadIndex, snapshots as frames of the peers' links
-//!              └── state/  StateMachine of the layer above, one engine batch a round of applies
+//!              ├── net/    appends, votes, ReadIndex, snapshots as frames on the peer links
+//!              └── state/  StateMachine of the layer above, one engine batch per apply round
 //! ```
 //!
 //! ```
@@ -37,7 +37,7 @@
 //! #   directory: Arc::new(Nowhere),
 //!     options: Options::default(),
 //!     marks: None,
-//!     // ... and the way to other nodes
+//!     // ... and the connections to other nodes
 //! }).unwrap();
 //! let group = host.start(1, 11, Box::new(Bytes(0))).await.unwrap();
 //! group.initialize(BTreeMap::from([(11, 1)])).await.unwrap();
@@ -48,12 +48,12 @@
 //! # });
 //! ```
 //!
-//! No type of openraft leaves this crate, and none of its encodings reaches a disk or a socket: both
-//! are ours (`wire`), so another version of it can't change bytes. Snapshots are never files: the
-//! state is in the engine always, so "building" one names it and sending one scans it.
+//! This crate exposes no openraft type, and uses its own disk and wire encodings (`wire`), so an openraft upgrade
+//! cannot change the format. Snapshots are never files: the state is always in the engine, so building a snapshot only
+//! records its position, and sending one scans the state.
 //!
-//! Deliberately absent: lease reads (a restarted voter may vote while the old leader's lease lasts),
-//! hibernation of groups, quorum reads from followers.
+//! The crate deliberately has no lease reads (a restarted voter may vote while the old leader's lease lasts), no group
+//! hibernation, and no quorum reads on followers.
 
 mod campaign;
 mod confirm;

@@ -1,11 +1,11 @@
-//! Changes of a group's members.
+//! Membership changes.
 //!
 //! ```text
-//!   add_learner ──▶ it gets the log, or the state ──▶ keeps_up ──▶ set_voters: old and new ones agree ──▶ only the new ones
+//!   add_learner ──▶ log or snapshot replication ──▶ keeps_up ──▶ set_voters: joint consensus ──▶ new voters only
 //! ```
 //!
-//! A leader that stops in between leaves the group in a state in which the next one can go on: what is to be done follows
-//! from the members as they are, see [`Members`].
+//! If the leader fails partway, its successor can resume the change, because the next step follows from the current
+//! [`Members`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,26 +20,26 @@ use crate::transfer::NEARLY_ENTRIES;
 use crate::types::{LogId, Member, TypeConfig};
 use crate::{Group, ProposeError};
 
-/// A replica that has said nothing for so long may be gone.
+/// The time without a response after which a replica may be down.
 const HEARD_WITHIN: Duration = Duration::from_secs(2);
 
-/// The members of a group, as a leader has them in its log.
+/// The membership of a group, as recorded in the leader's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Members {
-    /// Those that vote; while they change, those before and those after.
+    /// The voters. During joint consensus, this includes both the old and the new ones.
     pub voters: BTreeSet<u64>,
-    /// Those that only get the log.
+    /// The learners, which receive the log but do not vote.
     pub learners: BTreeSet<u64>,
-    /// Whether a change is half done: both those before and those after have to agree.
+    /// Whether the group is in joint consensus, which needs a majority of both the old and the new voters.
     pub is_joint: bool,
-    /// Whether a majority has the entry that names them.
+    /// Whether the membership entry is committed.
     pub is_committed: bool,
-    /// The entry that names them.
+    /// The id of the membership entry.
     entry: Option<LogId>,
 }
 
 impl Members {
-    /// Whether a replica is one of them, or may still be.
+    /// Returns whether a replica is a member, or may be one because a change is in progress.
     pub fn may_have(&self, replica: u64) -> bool {
         let is_settled = self.is_committed && !self.is_joint;
         !is_settled || self.voters.contains(&replica) || self.learners.contains(&replica)
@@ -47,7 +47,7 @@ impl Members {
 }
 
 impl Group {
-    /// The members, if this replica leads.
+    /// Returns the membership, if this replica is the leader.
     pub fn members(&self) -> Option<Members> {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
@@ -63,7 +63,7 @@ impl Group {
         })
     }
 
-    /// Whether a replica has caught up with this one, which leads, and was heard lately.
+    /// Returns whether a replica has caught up with this leader and has responded recently.
     pub fn keeps_up(&self, replica: u64) -> bool {
         if replica == self.replica() {
             return true;
@@ -83,7 +83,7 @@ impl Group {
         is_heard && matched.is_some_and(|matched| matched.index + NEARLY_ENTRIES >= last)
     }
 
-    /// The entries that the slowest of the other replicas lacks, of those that were heard lately; 0 if this one doesn't lead.
+    /// Returns the lag in entries of the slowest recently responsive follower, or 0 if this replica is not the leader.
     pub fn behind(&self) -> u64 {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
@@ -104,11 +104,11 @@ impl Group {
         behind.max().unwrap_or(0)
     }
 
-    /// Sends the log to replicas that don't vote yet; they are on these nodes.
+    /// Adds learners, given as a map from replica to node.
     ///
     /// # Errors
     ///
-    /// As [`Group::set_voters`].
+    /// Fails like [`Group::set_voters`].
     pub fn add_learners(
         &self,
         replicas: BTreeMap<u64, u32>,
@@ -119,11 +119,11 @@ impl Group {
         self.change(ChangeMembers::AddNodes(nodes.collect()), seen)
     }
 
-    /// Sends the log no more to replicas that don't vote.
+    /// Removes learners.
     ///
     /// # Errors
     ///
-    /// As [`Group::set_voters`].
+    /// Fails like [`Group::set_voters`].
     pub fn drop_learners(
         &self,
         replicas: BTreeSet<u64>,
@@ -132,12 +132,12 @@ impl Group {
         self.change(ChangeMembers::RemoveNodes(replicas), seen)
     }
 
-    /// Lets exactly these replicas vote, who are all members already. Who voted and doesn't any more is no member afterwards.
+    /// Replaces the set of voters. All new voters must already be members, and former voters leave the group.
     ///
     /// # Errors
     ///
-    /// Nothing was changed if the members aren't those that were `seen`, or this replica doesn't lead. Else the change may be
-    /// half done, and is finished by whoever asks for it again.
+    /// Nothing is changed if the membership differs from `seen` or this replica is not the leader. After any other
+    /// error, the change may be partially done, and a retry completes it.
     pub fn set_voters(
         &self,
         voters: BTreeSet<u64>,

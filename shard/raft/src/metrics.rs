@@ -5,51 +5,51 @@ use std::time::Duration;
 use metrics::{Counter, Histogram};
 
 caucus_metrics::table! {
-    /// Write and fsync of one log batch
+    /// Latency of writing and syncing one Raft log batch
     SYNC_SECONDS = describe_histogram "caucus_raft_log_sync_seconds" in Seconds;
-    /// Appends and votes that shared one log batch
+    /// Appends and votes per Raft log batch
     BATCH_OPS = describe_histogram "caucus_raft_log_batch_operations" in Count;
     /// Bytes written to Raft logs
     BATCH_BYTES = describe_counter "caucus_raft_log_written_bytes_total" in Bytes;
     /// Log entries applied
     APPLY_ENTRIES = describe_counter "caucus_raft_applied_entries_total" in Count;
-    /// Entries applied as one batch
+    /// Log entries per apply batch
     APPLY_ROUND_ENTRIES = describe_histogram "caucus_raft_apply_round_entries" in Count;
-    /// Write of one batch of applied entries to the states
+    /// Latency of writing one apply batch to the state
     APPLY_SECONDS = describe_histogram "caucus_raft_apply_write_seconds" in Seconds;
-    /// Time that another node takes to confirm the leaders here, by node
+    /// Round-trip time of leadership confirmation requests, by peer node
     PEER_SECONDS = describe_histogram "caucus_raft_peer_round_trip_seconds" in Seconds by "node";
-    /// Bytes that applies wrote to states
+    /// Bytes written to the state by applied entries
     APPLY_BYTES = describe_counter "caucus_raft_applied_bytes_total" in Bytes;
     /// Proposals by result
     PROPOSALS = describe_counter "caucus_raft_proposals_total" in Count by "result";
-    /// Proposals refused because no majority had answered the leader in time
+    /// Proposals rejected because no quorum had acknowledged the leader in time
     EXPIRED_LEASES = describe_counter "caucus_raft_expired_leases_total" in Count;
-    /// Leadership confirmations, one for all that waited
+    /// Leadership confirmation rounds, each shared by all waiting reads
     CONFIRM_ROUNDS = describe_counter "caucus_raft_confirm_rounds_total" in Count;
-    /// Time of one leadership confirmation
+    /// Latency of one leadership confirmation round
     CONFIRM_SECONDS = describe_histogram "caucus_raft_confirm_seconds" in Seconds;
-    /// Leaders that replicas here have seen come
+    /// Leader changes seen by the replicas on this node
     LEADER_CHANGES = describe_counter "caucus_raft_leader_changes_total" in Count;
-    /// Time that a group waited while its lead was handed over on purpose, by result
+    /// Time a group was paused for a leadership transfer, by result
     TRANSFER_SECONDS = describe_histogram "caucus_raft_transfer_seconds" in Seconds by "result";
     /// Snapshots by direction and result
     SNAPSHOTS = describe_counter "caucus_raft_snapshots_total" in Count by "direction" "result";
     /// Bytes of keys and values transferred in snapshots, by direction
     SNAPSHOT_BYTES = describe_counter "caucus_raft_snapshot_bytes_total" in Bytes by "direction";
-    /// Time to send the state of a group to a replica that lacks too much of the log, by result
+    /// Duration of sending a snapshot to a lagging replica, by result
     SNAPSHOT_SECONDS = describe_histogram "caucus_raft_snapshot_send_seconds" in Seconds by "result";
-    /// Entries committed and not yet applied, largest of all replicas here
+    /// Committed entries not yet applied, maximum over the replicas on this node
     pub(crate) GROUP_LAG = describe_gauge "caucus_raft_apply_lag_entries" in Count;
-    /// Entries appended and not yet committed, largest of all replicas here
+    /// Appended entries not yet committed, maximum over the replicas on this node
     pub(crate) COMMIT_LAG = describe_gauge "caucus_raft_commit_lag_entries" in Count;
     /// Groups led by this node
     pub(crate) LED = describe_gauge "caucus_raft_led_groups" in Count;
     /// Replicas on this node
     pub(crate) REPLICAS = describe_gauge "caucus_raft_replicas" in Count;
-    /// Replicas on this node that stopped for a fault
+    /// Replicas on this node that stopped because of a fault
     pub(crate) STOPPED = describe_gauge "caucus_raft_stopped_replicas" in Count;
-    /// Replicas on this node that are stopped because their logs lack what they had
+    /// Replicas on this node that are quarantined because their logs have lost data
     pub(crate) IN_DOUBT = describe_gauge "caucus_raft_doubted_replicas" in Count;
 }
 
@@ -107,7 +107,7 @@ pub(crate) struct Group {
     pub(crate) proposed: Counter,
     pub(crate) refused: Counter,
     pub(crate) unknown: Counter,
-    /// Of the refused ones.
+    /// The subset of rejected proposals whose cause was an expired leader lease.
     pub(crate) expired: Counter,
     pub(crate) confirms: Counter,
     pub(crate) confirm_seconds: Histogram,
@@ -128,18 +128,18 @@ impl Group {
     }
 }
 
-/// Round trips to one node.
+/// Returns the round-trip histogram of one peer node.
 pub(crate) fn peer(node: u32) -> Histogram {
     metrics::histogram!(PEER_SECONDS, "node" => node.to_string())
 }
 
-/// An attempt to hand a lead over.
+/// Records a leadership transfer attempt.
 pub(crate) fn transfer(took: Duration, is_done: bool) {
     let result = if is_done { "done" } else { "failed" };
     metrics::histogram!(TRANSFER_SECONDS, "result" => result).record(took.as_secs_f64());
 }
 
-/// A state that was sent, or not to the end.
+/// Records a completed or failed snapshot transfer.
 pub(crate) fn snapshot_sent(took: Duration, is_done: bool) {
     let result = if is_done { "ok" } else { "error" };
     metrics::histogram!(SNAPSHOT_SECONDS, "result" => result).record(took.as_secs_f64());

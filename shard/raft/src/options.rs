@@ -1,32 +1,32 @@
-//! Settings of the groups of a node.
+//! Raft options.
 
 use std::time::Duration;
 
-/// Settings that all groups of a node share.
+/// The options that all groups of a node share.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// A leader's sign of life, in milliseconds.
+    /// The heartbeat interval in milliseconds.
     pub heartbeat_interval_ms: u64,
-    /// After so many milliseconds an election that brought no leader is repeated; the next pauses are longer.
+    /// The time in milliseconds after which a failed election is retried. Later retries back off.
     pub election_timeout_ms_min: u64,
-    /// A leader that its followers haven't heard for so many milliseconds is replaced. Above the other one.
+    /// The time in milliseconds without contact after which followers replace their leader. It must exceed the minimum.
     pub election_timeout_ms_max: u64,
-    /// Bytes of entries in one append to a follower; the first entry goes in any case.
+    /// The maximum size of the entries in one append to a follower. The first entry is always sent.
     pub append_bytes_max: usize,
-    /// Bytes of recent entries that a replica keeps in memory.
+    /// The size of a replica's in-memory cache of recent entries.
     pub tail_bytes_max: usize,
-    /// A log longer than this is purged, in bytes.
+    /// The log size in bytes above which the log is purged.
     pub log_bytes_max: u64,
-    /// The rest that a purge leaves for followers that lag, in bytes.
+    /// The log size in bytes that a purge retains for lagging followers.
     pub log_bytes_kept: u64,
-    /// Bytes of keys and values in one chunk of a snapshot.
+    /// The size of the keys and values in one snapshot chunk.
     pub snapshot_chunk_bytes: usize,
     /// The rate limit for all snapshots that the node sends; zero is no limit.
     pub snapshot_bytes_per_second: u64,
 }
 
 impl Options {
-    /// So long after its last sign of life nobody votes against a leader.
+    /// Returns the time after the last contact with the leader during which no replica votes against it.
     pub(crate) fn lease(&self) -> Duration {
         Duration::from_millis(self.election_timeout_ms_max)
     }

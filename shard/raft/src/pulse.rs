@@ -1,13 +1,12 @@
-//! The times at which openraft's own clocks run: only where they have something to decide.
+//! Tick suppression and coalesced heartbeats.
 //!
-//! openraft ticks twenty times a second in every replica, to notice a silent leader and to send
-//! heartbeats. With many groups a node that nobody uses is busy with that alone. So:
+//! openraft ticks twenty times per second in every replica, to detect a silent leader and to send heartbeats. With many
+//! groups, this alone keeps an idle node busy. Ticks are therefore enabled only when needed:
 //!
-//! - A follower that has heard its leader lately doesn't tick: no election can be due. Once the
-//!   leader has been silent for half of the shortest election timeout it ticks, though `campaign` is mostly
-//!   before it.
-//! - A leader doesn't tick. The node asks all leaders for their heartbeats in one go, so that those
-//!   for one peer leave in one write and arrive in one read.
+//! - A follower with recent leader contact does not tick, because no election can be due. It ticks once the
+//!   leader has been silent for half of the minimum election timeout, although `campaign` usually acts first.
+//! - A leader does not tick. The node triggers the heartbeats of all its leaders together, so that those
+//!   for one peer are sent in one write and received in one read.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
@@ -20,11 +19,11 @@ use crate::campaign::{self, Elections, Turns};
 use crate::types::Raft;
 use crate::{Group, Options};
 
-/// The last sign of life of a replica's leader.
+/// The time of a replica's last contact with its leader.
 #[derive(Debug)]
 pub(crate) struct Heard {
     born: Instant,
-    /// Milliseconds from `born`, plus one; zero: never.
+    /// Milliseconds since `born`, plus one. Zero means never.
     at: AtomicU64,
     elections: Mutex<Elections>,
 }
@@ -38,7 +37,7 @@ impl Heard {
         }
     }
 
-    /// An append or a heartbeat of the leader has just come. What is done with it may have to wait for the disk.
+    /// Records the arrival of an append or heartbeat from the leader, before its processing waits for the disk.
     pub(crate) fn now(&self) {
         let at = self.born.elapsed().as_millis() as u64 + 1;
         self.at.store(at, Ordering::Relaxed);
@@ -50,10 +49,10 @@ impl Heard {
     }
 
     pub(crate) fn elections(&self) -> MutexGuard<'_, Elections> {
-        self.elections.lock().expect("no panic under this lock")
+        self.elections.lock().expect("the mutex is not poisoned")
     }
 
-    /// The time since the leader's last sign of life; `None`: none was ever heard.
+    /// Returns the time since the last contact with the leader, or `None` if there was none.
     pub(crate) fn silence(&self) -> Option<Duration> {
         let at = self.at.load(Ordering::Relaxed).checked_sub(1)?;
         Some(
@@ -64,8 +63,8 @@ impl Heard {
     }
 }
 
-/// Beats until `shutdown`; `each_group` shows the running replicas, one after the other. They are only looked at: to copy
-/// them all at each turn is a tenth of what idle ones cost.
+/// Drives heartbeats and elections until `shutdown`. `each_group` visits the running replicas by reference, because
+/// cloning them on every tick would add a tenth to their idle cost.
 pub(crate) async fn beat(
     options: Options,
     each_group: impl Fn(&mut dyn FnMut(&Group)),
@@ -88,8 +87,8 @@ pub(crate) async fn beat(
             due = tick.tick() => due,
         };
         let (mut leaders, mut candidates) = (Vec::new(), Vec::new());
-        // Not by the clock: after a turn that ran a moment late the next heartbeats would wait for one more, and followers
-        // would begin to tick.
+        // Use the scheduled time, not the current one. Otherwise a slightly late tick would delay the next heartbeats
+        // by a whole period, and followers would start ticking.
         let beats = due >= heartbeats_at;
         each_group(&mut |group| {
             let leads = group.leadership().here;
@@ -115,8 +114,8 @@ pub(crate) async fn beat(
     }
 }
 
-/// Waits until all have been asked, within `limit`: one whose queue is full is not to hold up the others. An error is
-/// that of a replica that has stopped, which its users hear elsewhere.
+/// Awaits all triggers for at most `limit`, so that a replica with a full queue does not delay the others. An error
+/// means that a replica has stopped, which is reported elsewhere.
 async fn ask_all<F: Future>(limit: Duration, asked: impl Iterator<Item = F>) {
     let _ = tokio::time::timeout(limit, futures::future::join_all(asked)).await;
 }

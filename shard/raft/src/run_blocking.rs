@@ -1,14 +1,14 @@
-//! The place of work that may have to wait for a disk.
+//! Runs work that may block on disk I/O.
 
 use caucus_engine::Reader;
 use tokio::task::{JoinError, spawn_blocking};
 
-/// Runs long work on an engine: on a thread that may block, if its calls do. An engine in memory has
-/// nothing to wait for, and a simulation no threads.
+/// Runs long engine work, on a blocking thread if the engine's calls may block. The memory engine never blocks, and a
+/// simulation has no threads.
 ///
 /// # Errors
 ///
-/// The work panicked, or the runtime ends.
+/// Fails if the work panicked or the runtime is shutting down.
 pub async fn run_blocking<T: Send + 'static>(
     engine: &(impl Reader + Sync + ?Sized),
     work: impl FnOnce() -> T + Send + 'static,

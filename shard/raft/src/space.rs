@@ -59,7 +59,7 @@ struct TermReports {
 
 impl SpaceReports {
     fn lock(&self) -> MutexGuard<'_, TermReports> {
-        self.term.lock().expect("no panic under this lock")
+        self.term.lock().expect("the mutex is not poisoned")
     }
 
     /// Records a follower's response to a request of `term`.
@@ -108,7 +108,7 @@ impl TermReports {
         (at.elapsed() < REPORT_LIFETIME).then_some(*space)
     }
 
-    /// As `recent`, but a new leader assumes room on followers that have not responded yet.
+    /// Like `recent`, but a new leader assumes that followers which have not responded yet have space.
     fn assumed(&self, follower: u64) -> Option<SpaceState> {
         let is_new = self
             .first_at
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn reports_expire_and_end_with_their_term() {
+    async fn reports_expire_and_reset_on_a_new_term() {
         let reports = SpaceReports::default();
         reports.note(1, 5, SpaceState::Low);
         reports.note(1, 4, SpaceState::Ok);

@@ -1,7 +1,7 @@
-//! The reason that a replica has stopped.
+//! The reason why a replica has stopped.
 //!
-//! openraft's own error says only "raft stopped", or wraps the cause in a dump of its log ids. So the storage adapters
-//! record the first error before openraft sees it, and operators get that one.
+//! openraft's own error says only "raft stopped", or wraps the cause in a dump of its log ids. The storage adapters
+//! therefore record the first error before openraft sees it, and operators are shown that error.
 
 use std::io;
 use std::sync::OnceLock;
@@ -26,12 +26,12 @@ enum Cause {
 }
 
 impl Stop {
-    /// Records a cause. The first one stays, because later errors follow from it.
+    /// Records a cause. Only the first is kept, because later errors follow from it.
     pub(crate) fn note(&self, cause: String) {
         self.cause.get_or_init(|| Cause::Other(cause));
     }
 
-    /// As [`Stop::note`], for an error of the engine.
+    /// Like [`Stop::note`], for an engine error.
     pub(crate) fn note_storage(&self, error: &Error) {
         self.cause.get_or_init(|| Cause::Storage(error.clone()));
     }

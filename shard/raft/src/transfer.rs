@@ -1,15 +1,15 @@
-//! Handing a lead over on purpose, so that its group waits for one round of votes and not for an election.
+//! Graceful leadership transfer, which pauses the group for one round of votes instead of an election timeout.
 //!
-//! openraft's leader that has begun a transfer takes no more commands, sends no more entries, and never takes the transfer
-//! back: one to a voter that lacks an entry leaves the group without a leader for a whole election. So nothing is begun
-//! before the voter has all:
+//! Once an openraft leader starts a transfer, it accepts no commands, sends no entries and never cancels the transfer.
+//! A transfer to a lagging voter therefore leaves the group leaderless until the next election. This module starts the
+//! transfer only after the target has caught up:
 //!
 //! ```text
-//!   door closed ─▶ what was asked before is in the log ─▶ the voter has it ─▶ transfer ─▶ another one leads ─▶ door open
-//!                  └──────────── at most CATCH_UP, else it is opened again ───────────┘
+//!   gate closed ─▶ earlier proposals appended ─▶ target has them ─▶ transfer ─▶ new leader ─▶ gate open
+//!                  └─── at most CATCH_UP, or the gate reopens ──┘
 //! ```
 //!
-//! Commands that come meanwhile wait at the door, and are told then who leads.
+//! Commands that arrive in the meantime wait at the gate, and are then redirected to the new leader.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -23,12 +23,12 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::{Group, Leadership, TransferError, metrics};
 
-/// Commands wait at most so long for a voter that doesn't catch up.
+/// The maximum time that commands are blocked while the target catches up.
 const CATCH_UP: Duration = Duration::from_millis(50);
-/// Voters that lack no more than this are as good as others: what is under way has that size.
+/// The lag up to which a voter counts as caught up, because that many entries may be in flight.
 pub(crate) const NEARLY_ENTRIES: u64 = 1000;
 
-/// The way to hand over a replica's leads.
+/// The gate that blocks proposals during a leadership transfer.
 #[derive(Debug)]
 pub(crate) struct Door {
     is_closed: watch::Sender<bool>,
@@ -43,15 +43,15 @@ impl Door {
         }
     }
 
-    /// Waits while a lead is being handed over.
+    /// Waits while a leadership transfer is in progress.
     pub(crate) async fn pass(&self) {
         if *self.is_closed.borrow() {
-            // The sender is borrowed, so it is there.
+            // The wait cannot fail, because `self` holds the sender.
             let _ = self.is_closed.subscribe().wait_for(|closed| !closed).await;
         }
     }
 
-    /// Closes it until the guard is dropped; `None`: another one has closed it.
+    /// Closes the gate until the guard is dropped. Returns `None` if it is already closed.
     fn close(&self) -> Option<Closed<'_>> {
         let closes = |closed: &mut bool| !std::mem::replace(closed, true);
         self.is_closed
@@ -68,22 +68,22 @@ impl Drop for Closed<'_> {
     }
 }
 
-/// A voter that a lead can be handed to.
+/// A candidate target of a leadership transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Heir {
-    /// Its id.
+    /// The replica id.
     pub replica: u64,
-    /// Its node.
+    /// The replica's node.
     pub node: u32,
-    /// Entries of the leader's log that it is not known to have.
+    /// The number of the leader's entries that the replica has not acknowledged.
     pub behind: u64,
     /// The disk space of its node, as last reported.
     pub space: SpaceState,
 }
 
 impl Group {
-    /// The other voters, those first that a lead is best handed to; none if this replica doesn't lead. Groups begin with
-    /// different ones, so that one node doesn't get all that another one led.
+    /// Returns the other voters, best transfer target first, or none if this replica is not the leader. Each group
+    /// breaks ties differently, so that one node does not inherit all leaderships of another.
     pub fn heirs(&self) -> Vec<Heir> {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
@@ -111,12 +111,12 @@ impl Group {
         heirs
     }
 
-    /// Hands the lead to another voter, and waits until somebody else leads: that one as a rule.
+    /// Transfers leadership to another voter, and waits for a new leader, which is normally that voter.
     ///
     /// # Errors
     ///
-    /// Unless it is [`TransferError::Untaken`], this replica leads on as if nothing had been asked. `limit` is for the
-    /// votes alone; before them the group waits for 50 ms at most.
+    /// After any error except [`TransferError::Untaken`], this replica remains the leader. `limit` covers only the
+    /// vote; before it, the group pauses for at most 50 ms.
     pub fn transfer_lead(
         &self,
         to: u64,
@@ -148,15 +148,15 @@ impl Group {
         let another = leadership.wait_for(|now| !now.here && now.leader.is_some());
         match timeout(limit, another).await {
             Ok(Ok(now)) => Ok(*now),
-            Ok(Err(_)) => Err(TransferError::Stopped("it has ended".to_owned())),
+            Ok(Err(_)) => Err(TransferError::Stopped("shut down".to_owned())),
             Err(_) => Err(TransferError::Untaken),
         }
     }
 
-    /// Completes when a voter has all that was proposed here before the call. Never, if more is proposed all the time, or
-    /// the replica has stopped.
+    /// Waits until a voter has all entries proposed before this call. Never completes if proposals keep arriving or the
+    /// replica has stopped.
     async fn caught_up(&self, voter: u64) {
-        // openraft answers in the order of asking: the log has all commands that came before this question.
+        // openraft processes requests in order, so this is a barrier for all earlier proposals.
         if self.raft().with_raft_state(|_| ()).await.is_err() {
             return std::future::pending().await;
         }
@@ -180,7 +180,7 @@ impl Group {
         }
     }
 
-    /// From now on this replica stands for no election: its node is about to stop.
+    /// Stops this replica from campaigning, because its node is shutting down.
     pub(crate) fn stand_aside(&self) {
         self.door.stands_aside.store(true, Ordering::Relaxed);
     }
@@ -189,7 +189,7 @@ impl Group {
         self.door.stands_aside.load(Ordering::Relaxed)
     }
 
-    /// Hands the lead to whoever takes it; `false`: to nobody by the deadline.
+    /// Transfers leadership to any voter that accepts it. Returns `false` if none does before the deadline.
     pub(crate) async fn give_up_lead(&self, deadline: Instant) -> bool {
         while self.leadership().here && Instant::now() < deadline {
             for heir in self.heirs() {
@@ -198,11 +198,11 @@ impl Group {
                     Ok(_) => return true,
                     Err(error) => {
                         let (group, to) = (self.id(), heir.node);
-                        tracing::debug!(group, to, %error, "a lead is not handed over");
+                        tracing::debug!(group, to, %error, "leadership transfer failed");
                     }
                 }
             }
-            // All voters were behind: they may have caught up by then.
+            // All voters were lagging, so wait for them to catch up.
             tokio::time::sleep(CATCH_UP.min(deadline.saturating_duration_since(Instant::now())))
                 .await;
         }

@@ -6,7 +6,7 @@ use std::fmt;
 use bytes::Bytes;
 use openraft::impls::leader_id_std;
 
-/// A command of the layer above, as it stands in the log.
+/// An opaque command of the layer above, as stored in the log.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Payload(pub Bytes);
 
@@ -22,30 +22,29 @@ impl fmt::Display for Payload {
     }
 }
 
-/// The answer of a state machine to the proposer of a command. Never leaves the process, so it is
-/// passed as it is, without an encoding.
+/// The state machine's reply to the proposer of a command. It never leaves the process, so it is not serialized.
 #[derive(Default)]
 pub struct Reply(Option<Box<dyn Any + Send + Sync>>);
 
 impl Reply {
-    /// Nothing to say.
+    /// Creates an empty reply.
     pub fn none() -> Reply {
         Reply(None)
     }
 
-    /// An answer of the layer above.
+    /// Wraps a reply of the layer above.
     pub fn new<T: Any + Send + Sync>(value: T) -> Reply {
         Reply(Some(Box::new(value)))
     }
 
-    /// The answer, if it is a `T`.
+    /// Returns the reply if it is a `T`.
     pub fn take<T: Any + Send + Sync>(self) -> Option<T> {
         let value = self.0?.downcast::<T>().ok()?;
         Some(*value)
     }
 }
 
-/// The node that a replica lives on.
+/// The node that hosts a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(test, derive(Default))]
 pub struct Member {
@@ -54,7 +53,8 @@ pub struct Member {
 }
 
 openraft::declare_raft_types!(
-    /// One leader a term, replica ids that are never reused as openraft's node ids.
+    /// The openraft type configuration: one leader per term, with replica ids, which are never reused, as openraft's
+    /// node ids.
     pub(crate) TypeConfig:
         D = Payload,
         R = Reply,
@@ -75,7 +75,7 @@ pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId,
 pub(crate) type SnapshotMeta = openraft::storage::SnapshotMeta<CommittedLeaderId, u64, Member>;
 pub(crate) type Raft = openraft::Raft<TypeConfig, crate::state::Adapter>;
 
-/// The leader of a term, as log ids name it.
+/// Returns the leader id of a term, as used in log ids.
 pub(crate) fn committed(term: u64) -> CommittedLeaderId {
     use openraft::vote::RaftLeaderId;
     LeaderId::new(term, 0).to_committed()

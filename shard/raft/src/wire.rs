@@ -1,6 +1,6 @@
-//! Our own encodings of what openraft keeps and sends, so that another openraft can't change bytes.
+//! The disk and wire encodings of openraft's types, defined here so that an openraft upgrade cannot change them.
 //!
-//! Tags are for ever; the encodings that stand on disk are pinned by tests at the end.
+//! Tags are permanent. The tests at the end of this file pin the on-disk encodings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,12 +31,12 @@ pub(crate) struct LogId {
 
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Membership {
-    /// One set of voters, or two while they change.
+    /// One set of voters, or two during joint consensus.
     #[prost(message, repeated, tag = "1")]
     pub(crate) configs: Vec<Voters>,
     #[prost(btree_map = "uint64, uint32", tag = "2")]
     pub(crate) nodes: BTreeMap<u64, u32>,
-    /// The log entry that it came from, where it stands outside of one.
+    /// The id of the membership entry, when the membership is stored outside that entry.
     #[prost(message, optional, tag = "3")]
     pub(crate) log_id: Option<LogId>,
 }
@@ -51,14 +51,14 @@ pub(crate) struct Voters {
 pub(crate) struct Entry {
     #[prost(message, required, tag = "1")]
     pub(crate) log_id: LogId,
-    /// Neither of the two: a blank entry.
+    /// The command. An entry with neither a command nor a membership is blank.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub(crate) command: Option<Bytes>,
     #[prost(message, optional, tag = "3")]
     pub(crate) membership: Option<Membership>,
 }
 
-/// The applied position of a state, stored beside it.
+/// The applied position of a state, which is stored with that state.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Applied {
     #[prost(message, optional, tag = "1")]
@@ -67,7 +67,7 @@ pub(crate) struct Applied {
     pub(crate) membership: Membership,
 }
 
-/// The addressee of a Raft message.
+/// The recipient of a Raft message.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct To {
     #[prost(uint32, tag = "1")]
@@ -76,7 +76,7 @@ pub(crate) struct To {
     pub(crate) replica: u64,
 }
 
-/// A leader and a voter who is asked whether it still supports it.
+/// A check whether a voter still supports a leader.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct LeaderCheck {
     /// The voter.
@@ -95,14 +95,14 @@ pub(crate) struct ReadIndexRequest {
     pub(crate) leaders: Vec<LeaderCheck>,
 }
 
-/// One answer a question, in their order.
+/// One result per check, in request order.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct ReadIndexResponse {
     #[prost(bool, repeated, tag = "1")]
     pub(crate) supported: Vec<bool>,
 }
 
-/// Whether a replica has no entry but the one that names the group's first members.
+/// Whether a replica has no entry except the initial membership.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct BlankAnswer {
     #[prost(bool, tag = "1")]
@@ -113,7 +113,7 @@ pub(crate) struct BlankAnswer {
 pub(crate) struct AppendRequest {
     #[prost(message, required, tag = "1")]
     pub(crate) to: To,
-    /// Appends of one stream are handled in order, and after a failed one no more.
+    /// The stream id. Appends of one stream are handled in order, and a failure ends the stream.
     #[prost(uint64, tag = "2")]
     pub(crate) stream: u64,
     #[prost(message, required, tag = "3")]
@@ -150,13 +150,13 @@ pub(crate) enum DiskSpace {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub(crate) enum AppendResult {
-    /// The replica is not here, or has stopped.
+    /// The replica is not on this node, or has stopped.
     Unavailable = 0,
-    /// `log_id` matches.
+    /// The log matches up to `log_id`.
     Matched = 1,
     /// The log differs at `log_id`.
     Conflict = 2,
-    /// A newer leader or candidate: `higher`.
+    /// The replica has seen a newer leader or candidate, given in `higher`.
     HigherVote = 3,
 }
 
@@ -176,7 +176,7 @@ pub(crate) struct VoteRequest {
 
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct VoteResponse {
-    /// Absent: the replica is not here, or has stopped.
+    /// The replica's vote, or absent if the replica is not on this node or has stopped.
     #[prost(message, optional, tag = "1")]
     pub(crate) vote: Option<Vote>,
     #[prost(bool, tag = "2")]
@@ -197,26 +197,26 @@ pub(crate) struct TransferRequest {
     pub(crate) last: Option<LogId>,
 }
 
-/// One frame of a snapshot's stream.
+/// One frame of a snapshot stream.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct SnapshotChunk {
     #[prost(message, required, tag = "1")]
     pub(crate) to: To,
     #[prost(message, required, tag = "2")]
     pub(crate) vote: Vote,
-    /// Counts from 0 within one transfer.
+    /// The chunk number, starting at 0 in each transfer.
     #[prost(uint64, tag = "3")]
     pub(crate) sequence: u64,
     #[prost(message, repeated, tag = "4")]
     pub(crate) pairs: Vec<Pair>,
-    /// In the last chunk: what has been sent.
+    /// A summary of the transfer, set in the last chunk.
     #[prost(message, optional, tag = "5")]
     pub(crate) end: Option<SnapshotEnd>,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Pair {
-    /// Without the storage id.
+    /// The key without its storage id.
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) key: Bytes,
     #[prost(bytes = "bytes", tag = "2")]
@@ -229,7 +229,7 @@ pub(crate) struct SnapshotEnd {
     pub(crate) applied: Applied,
     #[prost(uint64, tag = "2")]
     pub(crate) pairs: u64,
-    /// xxh3 over all keys and values in order.
+    /// The XXH3 hash of all keys and values in order.
     #[prost(fixed64, tag = "3")]
     pub(crate) hash: u64,
 }
@@ -312,8 +312,8 @@ impl From<Membership> for types::Membership {
             .into_iter()
             .map(|(id, node)| (id, Member { node }))
             .collect();
-        // Only a membership that openraft accepted was ever encoded; one that it refuses now is
-        // read as the empty one, with which a replica can neither vote nor lead.
+        // Only memberships that openraft accepted are ever encoded. One that it rejects on decoding becomes the empty
+        // membership, with which a replica can neither vote nor lead.
         types::Membership::new(configs, nodes).unwrap_or_default()
     }
 }
@@ -377,7 +377,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn encodings_on_disk_are_frozen() {
+    fn on_disk_encodings_are_stable() {
         let vote = Vote {
             term: 3,
             replica: 7,
@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_survive_the_encoding() {
+    fn entries_round_trip() {
         let members = types::Membership::new(
             vec![BTreeSet::from([1, 2])],
             BTreeMap::from([

@@ -1,4 +1,4 @@
-//! Routers' questions about leases.
+//! Lease requests from routers.
 
 use caucus_api::shard::lease_call::Call;
 use caucus_api::shard::{Attached, AttachedKey, AttachedTo, LeaseCall, LeaseNow, Leases, Outcome};
@@ -14,11 +14,11 @@ use crate::read::{self, engine_failure};
 use crate::state::versions::{self, ReadAt};
 use crate::state::{last_left, leases};
 
-/// Leases of one call.
+/// The maximum number of leases per request.
 const IDS_MAX: usize = 10_000;
 
 impl Lessor {
-    /// Takes a call: it is answered by a task of its own.
+    /// Handles a request in its own task.
     pub(crate) fn take(
         &self,
         asked: LeaseCall,
@@ -28,13 +28,13 @@ impl Lessor {
     ) {
         let arrived = Instant::now();
         let Some(call) = asked.call else {
-            return caller.fail(Failure::Invalid("an unknown request".to_owned()));
+            return caller.fail(Failure::Invalid("unknown lease request".to_owned()));
         };
         if let Err(failure) = self.check(&call, rules_version) {
             return caller.fail(failure);
         }
         let Ok(place) = self.parts.calls.clone().try_acquire_owned() else {
-            return caller.fail(Failure::Busy("calls of leases".to_owned()));
+            return caller.fail(Failure::Busy("lease requests".to_owned()));
         };
         let this = self.clone();
         tokio::spawn(async move {
@@ -50,7 +50,7 @@ impl Lessor {
         });
     }
 
-    /// Whether this group is the home of the leases that are named.
+    /// Checks that this group is the home of the leases in the request.
     fn check(&self, call: &Call, rules_version: u64) -> Result<(), Failure> {
         let ids = match call {
             Call::KeepAlive(named) | Call::Show(named) => &named.ids[..],
@@ -58,7 +58,7 @@ impl Lessor {
             Call::List(_) | Call::Attached(_) => &[],
         };
         if ids.len() > IDS_MAX {
-            let why = format!("a call names at most {IDS_MAX} leases");
+            let why = format!("a request can name at most {IDS_MAX} leases");
             return Err(Failure::Invalid(why));
         }
         let scope = self.parts.replica.published.scope();
@@ -66,7 +66,7 @@ impl Lessor {
         self.are_at_home(ids.iter().copied())
     }
 
-    /// `Moved`: some leases are at home in another group now, or about to be.
+    /// Fails with `Moved` if any of the leases has moved or is moving to another group.
     pub(super) fn are_at_home(&self, ids: impl IntoIterator<Item = u64>) -> Result<(), Failure> {
         let scope = self.parts.replica.published.scope();
         let routing = scope.routing.as_ref().ok_or(Failure::Moved { epoch: 0 })?;
@@ -90,11 +90,11 @@ impl Lessor {
             }
             _ => self.confirm().await?,
         };
-        // Once more: their home may have moved before that.
+        // Check again: the leases may have moved before the confirmation.
         self.check(&call, rules_version)?;
         let (answer, asked) = match &call {
             Call::KeepAlive(named) => {
-                // Side by side: those that are renewed through the log share its entries.
+                // Run concurrently, so that logged renewals share log entries.
                 let each = named.ids.iter();
                 let each = each.map(|id| self.keep_alive(term, *id, arrived, deadline));
                 let alive = try_join_all(each).await?.into_iter().flatten().collect();
@@ -115,7 +115,7 @@ impl Lessor {
                 return self.attached(asked);
             }
         };
-        // One that isn't here may have moved meanwhile, and lives on.
+        // A missing lease may have moved in the meantime and still be alive.
         if matches!(&answer, ReplyBody::Leases(found) if found.leases.len() < asked) {
             self.check(&call, rules_version)?;
         }
@@ -127,7 +127,7 @@ impl Lessor {
         Ok(confirmed.map_err(read::failure)?.term)
     }
 
-    /// Prolongs a lease; `None`: there is none such.
+    /// Renews a lease. Returns `None` if the lease does not exist.
     async fn keep_alive(
         &self,
         term: u64,
@@ -153,7 +153,7 @@ impl Lessor {
                 Alive::Busy => _ = settled.changed().await,
                 Alive::Renew { grant } => {
                     let this = self.clone();
-                    // Whoever asks may go away: it is finished all the same.
+                    // Spawn the renewal, so that it completes even if the caller is cancelled.
                     let renewing = tokio::spawn(async move {
                         let renew = TxnOp::Lease(step(LeaseStepKind::Renew, id, grant));
                         let renew = all(vec![renew.into()]);
@@ -165,14 +165,14 @@ impl Lessor {
                         known.ok_or_else(over)?;
                         done.map(|_| ())
                     });
-                    // Then it is prolonged, or has gone.
+                    // The next iteration finds the lease renewed or gone.
                     renewing.await.unwrap_or_else(|_| Err(over()))?;
                 }
             }
         }
     }
 
-    /// The leases as they are known; those that there aren't are left out.
+    /// Returns the current state of the leases, omitting those that do not exist.
     fn now(&self, term: u64, ids: impl Iterator<Item = u64>) -> Result<ReplyBody, Failure> {
         let table = self.parts.replica.published.leases();
         let now = Instant::now();
@@ -197,7 +197,7 @@ impl Lessor {
         Ok(ReplyBody::Leases(Leases { leases }))
     }
 
-    /// Ends a lease now; answered with an empty list if there is none such.
+    /// Revokes a lease. Replies with an empty list if the lease does not exist.
     async fn revoke(&self, term: u64, id: u64, deadline: Instant) -> Result<ReplyBody, Failure> {
         let mut settled = self.parts.settled.subscribe();
         let grant = loop {
@@ -223,8 +223,8 @@ impl Lessor {
         Ok(ReplyBody::Outcome(Outcome::default()))
     }
 
-    /// Waits until no transaction stands prepared that attaches a key: its client may have been told already
-    /// that it is committed.
+    /// Waits until no prepared transaction attaches a key to the lease. The client of such a transaction may already
+    /// have seen it commit.
     async fn attaching_over(&self, id: u64) {
         let lock = leases::lock_key(id);
         let prepared = self.parts.replica.published.prepared();
@@ -238,7 +238,7 @@ impl Lessor {
         let view = self.parts.replica.group.view();
         let snapshot = view.engine().snapshot();
         let (reader, storage) = (snapshot.as_ref(), view.storage());
-        // Of the same moment as the keys: what has left by then is elsewhere by now.
+        // Read from the same snapshot as the keys: vnodes that had left by then are already in another group.
         let left = last_left(reader, storage).map_err(engine_failure)?;
         let (found, more) = leases::attached(reader, storage, asked.id, &asked.start, limit)
             .map_err(engine_failure)?;

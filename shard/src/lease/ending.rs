@@ -1,14 +1,19 @@
-//! The end of leases: one that is revoked, or many whose time is over.
+//! Ends leases: a single revoked lease, or a batch of expired ones.
 //!
-//! If no other group is registered, the keys of a lease are all here: one transaction removes them, by name, and the
-//! lease with them. It is refused if a key was attached meanwhile. Then, and if other groups are registered or there
-//! is too much for one entry: BEGIN, so that nobody attaches or registers any more; CLOSE in each group that is
-//! registered, which waits for transactions that are prepared to attach; then the keys are read, and one transaction
-//! over all groups removes those that are still attached to this very lease; then END. Each step is one entry, or one
-//! transaction, for all leases that end together.
+//! If no other group is registered, all keys of a lease are local, and one transaction removes the listed keys and the
+//! lease. That transaction is rejected if a key was attached concurrently. In that case, or if other groups are
+//! registered, or if the keys do not fit in one entry, the lease ends in steps:
 //!
-//! All keys of a lease vanish at one revision, as in etcd, up to [`KEYS_MAX`] and what a transaction may replace; of
-//! more, so many at a time. The lease is seen as gone only afterwards.
+//! 1. BEGIN stops further attaches and registrations.
+//! 2. CLOSE in each registered group waits for prepared transactions that attach keys.
+//! 3. The keys are read, and one cross-group transaction removes those that are still attached to this grant of the
+//!    lease.
+//! 4. END removes the lease.
+//!
+//! Each step is one entry or one transaction for the whole batch of leases.
+//!
+//! As in etcd, all keys of a lease are deleted at one revision, up to [`KEYS_MAX`] and the size that a transaction may
+//! replace. Larger sets are deleted in chunks. The lease is reported as gone only afterwards.
 
 use std::collections::BTreeSet;
 
@@ -24,15 +29,15 @@ use super::{Lessor, all, over, step};
 use crate::read::engine_failure;
 use crate::state::leases;
 
-/// Keys that one transaction removes.
+/// The maximum number of keys that one transaction removes.
 const KEYS_MAX: usize = 1000;
 
-/// A lease that is to end: its id, and when it was granted.
+/// A lease to end: its id and its grant revision.
 pub(super) type Ending = (u64, u64);
 
 impl Lessor {
-    /// Ends leases; nothing is to be done for those that have gone. May be begun anew at any step. Of many with more
-    /// keys than one transaction removes, some stand afterwards.
+    /// Ends leases, skipping those that are gone. Safe to restart at any step. If the batch has more keys than one
+    /// transaction can remove, some leases remain afterwards.
     pub(super) async fn end(
         &self,
         term: u64,
@@ -65,7 +70,7 @@ impl Lessor {
             planted::at(planted::LEASE_ENDED);
             match done.problem.map(|problem| problem.kind()) {
                 None => {}
-                // A key was attached meanwhile, or too much would be replaced at once: that doesn't stop BEGIN.
+                // A key was attached concurrently, or the transaction is too large. Neither prevents BEGIN.
                 Some(
                     ProblemKind::LeaseHasKeys
                     | ProblemKind::LeaseNotFound
@@ -81,8 +86,8 @@ impl Lessor {
         lease.filter(|lease| lease.grant == grant)
     }
 
-    /// The operations that end a lease at once; or begin to, if there are keys elsewhere or, with `others` of other
-    /// leases, too many here.
+    /// Returns the operations that end a lease in one transaction. Returns BEGIN instead if other groups have keys, or
+    /// if the local keys plus `others` operations of other leases exceed the limit.
     fn first(
         &self,
         id: u64,
@@ -105,7 +110,7 @@ impl Lessor {
         Ok(removes.chain([drop]).collect())
     }
 
-    /// Of leases that have begun to end: nobody registers any more, so their groups are known.
+    /// Finishes ending leases after BEGIN. No group can register any more, so their groups are known.
     async fn end_begun(
         &self,
         term: u64,
@@ -120,7 +125,8 @@ impl Lessor {
                 .iter()
                 .map(|(id, lease)| self.removes(*id, lease, keys_max + 1, deadline));
             let (removes, whole) = page(try_join_all(reading).await?, keys_max);
-            // Keys that have left together with their lease weren't seen here: its new home ends it, and removes them all at once.
+            // Keys that moved with their lease were not seen here. The new home ends the lease and removes all keys at
+            // once.
             self.are_at_home(leases.iter().map(|(id, _)| *id))?;
             if !removes.is_empty() {
                 let done = txns.run_global_txn(all(removes), deadline).await?;
@@ -144,7 +150,7 @@ impl Lessor {
         Ok(())
     }
 
-    /// From then on no key is attached to them in another group.
+    /// Closes the leases in all registered groups, so that no more keys can be attached there.
     async fn close(&self, leases: &[(u64, Lease)], deadline: Instant) -> Result<(), Failure> {
         let groups = leases.iter().flat_map(|(_, lease)| lease.groups.clone());
         let groups: BTreeSet<u32> = groups
@@ -164,7 +170,7 @@ impl Lessor {
         try_join_all(closing).await?.iter().try_for_each(did)
     }
 
-    /// The operations that remove the keys of a lease, wherever they are; of each group at most `limit`.
+    /// Returns the operations that remove the keys of a lease in all groups, at most `limit` per group.
     async fn removes(
         &self,
         id: u64,
@@ -172,7 +178,7 @@ impl Lessor {
         limit: usize,
         deadline: Instant,
     ) -> Result<Vec<Operation>, Failure> {
-        // A key that moves from a group that wasn't asked yet to one that was is seen in neither.
+        // A key that moves from a group not yet read to a group already read is missed in both.
         let mut before = Vec::new();
         loop {
             let (removes, left) = self.removes_now(id, lease, limit, deadline).await?;
@@ -183,7 +189,7 @@ impl Lessor {
         }
     }
 
-    /// The same as the groups are asked in turn, with the last move by which each has lost vnodes.
+    /// Reads each group once. Returns the removals and, per group, the last move in which it lost vnodes.
     async fn removes_now(
         &self,
         id: u64,
@@ -200,7 +206,7 @@ impl Lessor {
         let (mut removes, mut left) = (Vec::new(), Vec::new());
         for group in std::iter::once(&own).chain(elsewhere) {
             if txns.is_gone(*group) {
-                // Above the numbers of all moves: its last keys may have gone to a group that was asked before.
+                // Higher than any move number: the group's last keys may have moved to a group that was already read.
                 left.push(u64::MAX);
                 continue;
             }
@@ -224,8 +230,8 @@ impl Lessor {
     }
 }
 
-/// The operations of one transaction, which removes all keys of the first leases, and how many leases these are: as
-/// many as it has room for. If the first has too many keys for one it removes some.
+/// Fills one transaction with the removals of as many whole leases as fit, and returns the number of those leases. If
+/// the first lease alone has too many keys, the transaction removes some of them.
 fn page(attached: Vec<Vec<Operation>>, keys_max: usize) -> (Vec<Operation>, usize) {
     let counts = attached.iter().scan(0, |keys, more| {
         *keys += more.len();
@@ -236,7 +242,7 @@ fn page(attached: Vec<Vec<Operation>>, keys_max: usize) -> (Vec<Operation>, usiz
     (removes.take(keys_max).collect(), whole)
 }
 
-/// Removes a key if it is attached to the lease still.
+/// Builds an operation that removes a key if it is still attached to the lease.
 fn remove(key: Bytes, lease: u64, lease_grant: u64) -> Operation {
     TxnOp::Remove(Remove {
         span: Some(Span {
@@ -250,12 +256,12 @@ fn remove(key: Bytes, lease: u64, lease_grant: u64) -> Operation {
     .into()
 }
 
-/// A step that was refused for one lease was for all that it is about.
+/// Converts a rejected step into a failure. A step that is rejected for one lease fails for the whole batch.
 fn did(done: &TxnDone) -> Result<(), Failure> {
     match done.problem {
         None => Ok(()),
         Some(_) => Err(Failure::Unavailable {
-            reason: format!("a lease cannot end yet: {:?}", done.problem),
+            reason: format!("failed to revoke a lease: {:?}", done.problem),
             unknown: true,
         }),
     }

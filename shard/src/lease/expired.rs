@@ -1,11 +1,11 @@
-//! Leases whose time is over.
+//! Batched removal of expired leases.
 //!
 //! ```text
-//!  due ─▶ queue ─▶ one that takes what has gathered, and ends it together ─▶ what stands then ends one by one
+//!  due ─▶ queue ─▶ one task ends the queued leases as a batch ─▶ remaining leases end individually
 //! ```
 //!
-//! While that one is busy more gather, so a log that is slow gets fewer and larger entries. What can't be done
-//! together, because a step has failed or there are too many keys, is done for each alone afterwards.
+//! More leases queue up while the task is busy, so a slow log gets fewer and larger entries. If a step fails or the
+//! batch has too many keys, the remaining leases are ended individually.
 
 use std::collections::VecDeque;
 use std::sync::MutexGuard;
@@ -16,14 +16,14 @@ use tokio::time::{Instant, sleep};
 use super::ending::Ending;
 use super::{AGAIN_AFTER, Lessor, STEP_WAIT};
 
-/// Leases that end together: so many that an entry carries a good number, so few that other writes don't wait long
-/// behind one.
+/// The maximum number of leases per batch: large enough to amortize an entry, and small enough not to delay other
+/// writes for long.
 const TOGETHER_MAX: usize = 112;
-/// Those who end with one that can't end, or after it, for its keys are in a group without a leader, wait no longer for
-/// it. What was done by then needn't be done again.
+/// The timeout of a batch. It bounds how long other leases wait for one whose keys are in a group without a leader.
+/// Completed steps are not repeated.
 const TOGETHER_WAIT: Duration = Duration::from_secs(2);
 
-/// Leases whose time is over in a term, and that nobody has begun to end.
+/// The leases that expired in one term and are waiting to be ended.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     term: u64,
@@ -32,10 +32,13 @@ pub(super) struct Queue {
 
 impl Lessor {
     fn expired(&self) -> MutexGuard<'_, Queue> {
-        self.parts.expired.lock().expect("no panic under this lock")
+        self.parts
+            .expired
+            .lock()
+            .expect("the mutex is not poisoned")
     }
 
-    /// Ends leases whose time is over, some time.
+    /// Queues expired leases to be ended in the background.
     pub(super) fn end_soon(&self, term: u64, leases: Vec<Ending>) {
         if leases.is_empty() {
             return;
@@ -45,7 +48,7 @@ impl Lessor {
         {
             let mut queue = self.expired();
             if queue.term != term {
-                // Nobody can end those of another term by it.
+                // Leases that expired in another term cannot be ended in this one.
                 *queue = Queue {
                     term,
                     leases: VecDeque::new(),
@@ -57,7 +60,7 @@ impl Lessor {
         tokio::spawn(async move { this.end_gathered(term).await });
     }
 
-    /// Ends what has gathered, until nothing has.
+    /// Ends queued leases in batches until the queue is empty.
     async fn end_gathered(&self, term: u64) {
         let Ok(_place) = self.parts.together.acquire().await else {
             return;
@@ -77,7 +80,11 @@ impl Lessor {
             let deadline = Instant::now() + TOGETHER_WAIT;
             if let Err(failure) = self.end(term, &some, deadline).await {
                 let group = self.parts.replica.group.id();
-                tracing::debug!(group, ?failure, "leases end one by one");
+                tracing::debug!(
+                    group,
+                    ?failure,
+                    "failed to expire a batch of leases; retrying individually"
+                );
             }
             for lease in some {
                 if self.lease(lease.0, lease.1).is_some() {
@@ -89,11 +96,12 @@ impl Lessor {
         }
     }
 
-    /// Ends a lease, however often that takes.
+    /// Ends one lease, retrying with backoff.
     async fn end_alone(&self, term: u64, lease: Ending) {
         let mut again = AGAIN_AFTER;
         while self.with(term, |_| ()).is_some() {
-            // For one attempt: others must not wait for those whose keys are in a group that is away.
+            // Hold the permit for one attempt only, so that leases with keys in an unavailable group do not block
+            // others.
             let Ok(place) = self.parts.alone.acquire().await else {
                 return;
             };
@@ -102,7 +110,12 @@ impl Lessor {
                 Ok(()) => break,
                 Err(failure) => {
                     let group = self.parts.replica.group.id();
-                    tracing::debug!(group, id = lease.0, ?failure, "a lease ends later");
+                    tracing::debug!(
+                        group,
+                        id = lease.0,
+                        ?failure,
+                        "failed to expire a lease; will retry"
+                    );
                 }
             }
             drop(place);

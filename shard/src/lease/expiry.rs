@@ -1,4 +1,4 @@
-//! Lease expiry: the time that each lease has left under one leader. Pure: the present comes with each call.
+//! Lease expiry: the remaining TTL of each lease under one leader. Pure: callers pass in the current time.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
@@ -8,23 +8,22 @@ use caucus_api::shard::Lease;
 use caucus_planted as planted;
 use tokio::time::Instant;
 
-/// A lease is taken as over only so long after its time, beside a part of it: clocks of clients and servers
-/// don't run quite alike.
+/// The minimum grace period after the TTL, which allows for clock drift between clients and servers.
 const MARGIN_MIN: Duration = Duration::from_millis(100);
-/// The part: 1/64, more than any clock that works at all is off.
+/// The grace period as a fraction of the TTL: 1/64, which exceeds the drift of any working clock.
 const MARGIN_PART: u32 = 64;
-/// Checkpoints of a lease aren't closer than this.
+/// The minimum interval between checkpoints of a lease.
 const CHECKPOINT_MIN: Duration = Duration::from_secs(1);
-/// So many turns may stand there that are nobody's, beside as many as there are leases.
+/// The number of stale heap entries that are tolerated in addition to one per lease.
 const DUE_SPARE: usize = 1024;
-/// Longer times are as good as endless; instants can't be so far away.
+/// The cap on TTLs, which keeps `Instant` from overflowing.
 const FOREVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// The leases of a group in one term of its leader.
 pub(super) struct ExpiryQueue {
     pub(super) term: u64,
     leases: HashMap<u64, Live>,
-    /// Turns of leases, by id and grant. Only that counts which is a lease's place.
+    /// Timers by time, id and grant. An entry is valid only if it matches the lease's `place`.
     due: BinaryHeap<Reverse<(Instant, u64, u64)>>,
 }
 
@@ -32,15 +31,15 @@ struct Live {
     grant: u64,
     ttl: Duration,
     until: Instant,
-    /// The rest that a new leader would give it: the TTL, or what was recorded.
+    /// The remaining TTL that a new leader would use: the full TTL or the last checkpoint.
     recorded: Duration,
-    /// Less than the TTL was recorded: it is renewed through the log.
+    /// Whether less than the full TTL is recorded, so that a renewal must go through the log.
     is_checkpointed: bool,
-    /// Something of it is under way in the log.
+    /// Whether a log operation on the lease is in flight.
     busy: bool,
-    /// It has begun to end.
+    /// Whether the lease has started to end.
     ends: bool,
-    /// Its place among the turns: never later than its next one.
+    /// The time of the lease's heap entry; never later than its next due time.
     place: Option<Instant>,
 }
 
@@ -51,16 +50,16 @@ pub(super) enum Due {
     End { grant: u64 },
 }
 
-/// The state that a keepalive finds.
+/// The result of a keepalive.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Alive {
-    /// It has all of its time again.
+    /// The lease has its full TTL again.
     Prolonged { ttl: Duration },
-    /// It has when this is in the log.
+    /// The lease has its full TTL again once a renewal is logged.
     Renew { grant: u64 },
-    /// Later: something else is under way.
+    /// Another operation is in flight; retry later.
     Busy,
-    /// There is no such lease, or it is ending.
+    /// The lease does not exist or is ending.
     Gone,
 }
 
@@ -74,7 +73,7 @@ impl Live {
         Live {
             grant: lease.grant,
             ttl,
-            // One that is ending has no time left.
+            // A lease that is ending has no time left.
             until: match lease.ends {
                 true => now,
                 false => now + recorded,
@@ -94,7 +93,7 @@ impl Live {
         self.until + MARGIN_MIN.max(self.ttl / MARGIN_PART)
     }
 
-    /// The moment at which half of what is recorded has passed.
+    /// Returns the time at which half of the recorded TTL has passed.
     fn checkpoint_at(&self) -> Option<Instant> {
         let half = self.recorded / 2;
         (half >= CHECKPOINT_MIN && !self.ends).then(|| self.until - half)
@@ -128,7 +127,7 @@ impl ExpiryQueue {
         self.place(id);
     }
 
-    /// Gives a lease a place for its next turn, unless it has one in time.
+    /// Schedules the lease's next timer, unless it already has one that is early enough.
     fn place(&mut self, id: u64) {
         let Some(live) = self.leases.get_mut(&id) else {
             return;
@@ -138,7 +137,7 @@ impl ExpiryQueue {
             live.place = Some(next);
             self.due.push(Reverse((next, id, live.grant)));
         }
-        // Those of leases that were revoked would stay until their time had come.
+        // Purge stale entries: those of revoked leases would otherwise stay until they are due.
         if self.due.len() > 2 * self.leases.len() + DUE_SPARE {
             let leases = &self.leases;
             self.due.retain(|Reverse((at, id, grant))| {
@@ -152,17 +151,18 @@ impl ExpiryQueue {
         self.leases.len()
     }
 
-    /// Takes in what was applied.
+    /// Updates the queue with applied lease changes.
     pub(super) fn hear(&mut self, news: Vec<(u64, Option<Lease>)>, now: Instant) {
         for (id, lease) in news {
             match lease {
                 None => _ = self.leases.remove(&id),
                 Some(lease) => match self.leases.get_mut(&id) {
-                    // What else is applied to it was asked for here, and is noted where it is answered.
+                    // Other changes to the lease were proposed by this leader and are recorded when they complete.
                     Some(known) if known.grant == lease.grant => {
                         if lease.ends && !known.ends {
                             known.ends = true;
-                            // Whoever began may not end it, and it counts as gone already.
+                            // The task that began the revocation may not finish it, and the lease already counts as
+                            // gone.
                             known.until = known.until.min(now);
                             self.place(id);
                         }
@@ -173,7 +173,7 @@ impl ExpiryQueue {
         }
     }
 
-    /// A lease for which something is to be done, which is under way from then on.
+    /// Returns the next lease with a due task and marks it busy.
     pub(super) fn next_due(&mut self, now: Instant) -> Option<(u64, Due)> {
         while let Some(Reverse((at, id, grant))) = self.due.peek().copied() {
             if at > now {
@@ -187,7 +187,7 @@ impl ExpiryQueue {
             };
             live.place = None;
             if live.busy {
-                // Whoever is at it gives it a place again.
+                // The operation in flight reschedules the lease when it finishes.
                 continue;
             }
             if live.ends_at() <= now {
@@ -207,12 +207,12 @@ impl ExpiryQueue {
         None
     }
 
-    /// The moment from which on `next_due` may have something.
+    /// Returns the earliest time at which `next_due` may return a task.
     pub(super) fn next_at(&self) -> Option<Instant> {
         self.due.peek().map(|Reverse((at, _, _))| *at)
     }
 
-    /// A keepalive arrived, and this replica has led since.
+    /// Handles a keepalive. Leadership must have been confirmed after `arrived`.
     pub(super) fn keep_alive(&mut self, id: u64, arrived: Instant) -> Alive {
         let Some(live) = self.leases.get_mut(&id) else {
             return Alive::Gone;
@@ -234,7 +234,7 @@ impl ExpiryQueue {
         Alive::Prolonged { ttl: live.ttl }
     }
 
-    /// A renewal through the log has ended; whether the lease has all of its time again.
+    /// Completes a logged renewal. Returns whether the lease has its full TTL again.
     pub(super) fn renewed(&mut self, id: u64, grant: u64, arrived: Instant, applied: bool) -> bool {
         self.end_turn(id, grant, |live| {
             if applied {
@@ -246,7 +246,7 @@ impl ExpiryQueue {
         applied
     }
 
-    /// A checkpoint has ended; `None`: it isn't known to be applied, and so may be.
+    /// Completes a checkpoint. `None` means that the outcome is unknown, so the checkpoint may have been applied.
     pub(super) fn checkpointed(&mut self, id: u64, grant: u64, recorded: Option<Duration>) {
         self.end_turn(id, grant, |live| {
             live.is_checkpointed = true;
@@ -254,8 +254,8 @@ impl ExpiryQueue {
         });
     }
 
-    /// Takes the turn of a lease, to end it; `None`: there is none such. `Some(None)`: something else is
-    /// under way.
+    /// Claims a lease for revocation and returns its grant. Returns `None` if the lease does not exist, and
+    /// `Some(None)` if another operation is in flight.
     pub(super) fn claim(&mut self, id: u64) -> Option<Option<u64>> {
         let live = self.leases.get_mut(&id)?;
         if live.busy {
@@ -265,7 +265,7 @@ impl ExpiryQueue {
         Some(Some(live.grant))
     }
 
-    /// A lease that was claimed goes on as before.
+    /// Releases a claimed lease.
     pub(super) fn release(&mut self, id: u64, grant: u64) {
         self.end_turn(id, grant, |_| {});
     }
@@ -278,7 +278,7 @@ impl ExpiryQueue {
         }
     }
 
-    /// The time that a lease has left.
+    /// Returns the remaining TTL of a lease.
     pub(super) fn rest(&self, id: u64, now: Instant) -> Option<Duration> {
         let live = self.leases.get(&id)?;
         Some(live.until.saturating_duration_since(now))
@@ -306,15 +306,19 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_ends_after_its_time_and_not_before() {
+    fn lease_expires_after_its_ttl_and_not_before() {
         let (mut expiry, begun) = expiry(&[(7, lease(3, 1))]);
         assert_eq!(expiry.next_due(begun + S), None);
         assert_eq!(expiry.next_due(begun + S + 99 * MS), None);
         let end = Due::End { grant: 3 };
         assert_eq!(expiry.next_due(begun + S + 100 * MS), Some((7, end)));
-        assert_eq!(expiry.next_due(begun + 10 * S), None, "it is under way");
+        assert_eq!(
+            expiry.next_due(begun + 10 * S),
+            None,
+            "the expiry is already in flight"
+        );
         assert_eq!(expiry.keep_alive(7, begun + 2 * S), Alive::Busy);
-        // It couldn't be ended: its turn comes again.
+        // The expiry failed, so the lease is due again.
         expiry.release(7, 3);
         let again = expiry.next_due(begun + 10 * S);
         assert_eq!(again, Some((7, Due::End { grant: 3 })));
@@ -324,11 +328,11 @@ mod tests {
     }
 
     #[test]
-    fn a_keepalive_counts_from_when_it_arrived() {
+    fn keepalive_counts_from_its_arrival() {
         let (mut expiry, begun) = expiry(&[(7, lease(3, 1))]);
         let prolonged = Alive::Prolonged { ttl: S };
         assert_eq!(expiry.keep_alive(7, begun + 900 * MS), prolonged);
-        // A late answer to an earlier one takes nothing away.
+        // An earlier keepalive that is processed late does not shorten the lease.
         assert_eq!(expiry.keep_alive(7, begun + 100 * MS), prolonged);
         assert_eq!(expiry.next_due(begun + 1900 * MS), None);
         assert_eq!(expiry.rest(7, begun + 1000 * MS), Some(900 * MS));
@@ -337,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn the_recorded_rest_is_never_twice_the_real_one() {
+    fn checkpointed_ttl_stays_below_twice_the_remaining_ttl() {
         let (mut expiry, begun) = expiry(&[(7, lease(3, 8))]);
         let checkpoint = |rest| Some((7, Due::Checkpoint { grant: 3, rest }));
         assert_eq!(expiry.next_due(begun + 4 * S), checkpoint(4 * S));
@@ -345,7 +349,7 @@ mod tests {
         expiry.checkpointed(7, 3, Some(4 * S));
         assert_eq!(expiry.next_due(begun + 6 * S), checkpoint(2 * S));
         expiry.checkpointed(7, 3, Some(2 * S));
-        // Through the log, for a new leader would go by what is recorded.
+        // The renewal is logged, because a new leader would use the checkpoint.
         assert_eq!(
             expiry.keep_alive(7, begun + 7 * S),
             Alive::Renew { grant: 3 }
@@ -354,7 +358,7 @@ mod tests {
         assert_eq!(expiry.next_due(begun + 10 * S), None);
         assert_eq!(expiry.next_due(begun + 11 * S), checkpoint(4 * S));
         expiry.checkpointed(7, 3, None);
-        // It may be recorded.
+        // The checkpoint may have been applied.
         assert_eq!(
             expiry.keep_alive(7, begun + 12 * S),
             Alive::Renew { grant: 3 }
@@ -364,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_goes_by_what_is_recorded() {
+    fn new_leader_uses_the_checkpointed_ttl() {
         let half = Lease {
             rest_ms: 1500,
             ..lease(3, 8)
@@ -382,7 +386,7 @@ mod tests {
         assert_eq!(ended, Some((8, Due::End { grant: 4 })));
     }
 
-    /// A revocation may be interrupted between its steps: the keys would stay until the time is over.
+    /// A revocation may be interrupted between its steps. The keys must not stay until the TTL expires.
     #[test]
     fn a_revoked_lease_ends_even_if_its_ttl_remains() {
         let day = lease(3, 86_400);
@@ -408,12 +412,12 @@ mod tests {
     }
 
     #[test]
-    fn an_id_that_is_granted_again_is_another_lease() {
+    fn regranted_id_is_a_different_lease() {
         let (mut expiry, begun) = expiry(&[(7, lease(3, 1))]);
         assert_eq!(expiry.claim(7), Some(Some(3)));
         assert_eq!(expiry.claim(7), Some(None));
         expiry.hear(vec![(7, Some(lease(9, 1)))], begun + S);
-        // Of the one before.
+        // These calls refer to the previous grant.
         expiry.release(7, 3);
         expiry.checkpointed(7, 3, Some(MS));
         assert_eq!(expiry.rest(7, begun + S), Some(S));
@@ -425,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn turns_of_leases_that_are_gone_go_too() {
+    fn timers_of_removed_leases_are_purged() {
         let (mut expiry, begun) = expiry(&[(7, lease(3, 86_400))]);
         for grant in 0..10_000 {
             expiry.hear(vec![(8, Some(lease(grant, 86_400)))], begun);
@@ -437,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn each_lease_has_one_place() {
+    fn each_lease_has_one_timer() {
         let (mut expiry, begun) = expiry(&[(7, lease(3, 4))]);
         for second in 0..100 {
             let now = begun + second * S;

@@ -1,18 +1,19 @@
-//! Leases on the leader of their home group: how much time each has left, and what happens when it is over.
+//! Lease TTLs and expiry on the leader of the lease's home group.
 //!
 //! ```text
-//!  keepalive ─▶ confirm leadership ─▶ more time, in memory      (after a checkpoint: RENEW, through the log)
-//!  timer ─┬─▶ half of what was recorded has passed ─▶ CHECKPOINT
-//!         └─▶ no time left ─▶ end: its keys are removed, then it is
+//!  keepalive ─▶ confirm leadership ─▶ extend in memory      (after a checkpoint: RENEW, through the log)
+//!  timer ─┬─▶ half of the recorded TTL has passed ─▶ CHECKPOINT
+//!         └─▶ expired ─▶ remove the keys, then the lease
 //! ```
 //!
-//! Invariant (guarantees.md §9): a lease lives at least its TTL after the last keepalive that was answered.
-//! Time is this process's monotonic clock, from the keepalive's *arrival*. A new leader gives every lease all of
-//! its time, or what the last checkpoint says is left; so a keepalive after a checkpoint must be in the log
-//! before it is answered. One of checkpoint, renewal and end is under way at a time, and all are proposed in the
-//! term whose clock decided them (protocols.md §8): an old leader can't end what a new one has prolonged.
+//! Invariant (guarantees.md §9): a lease lives for at least its TTL after the last acknowledged keepalive. The TTL is
+//! measured on this process's monotonic clock, from the keepalive's *arrival*. A new leader gives every lease its full
+//! TTL, or the remaining TTL of its last checkpoint, so a keepalive after a checkpoint must be logged before it is
+//! acknowledged. At most one checkpoint, renewal or revocation per lease is in flight, and each is proposed in the term
+//! whose clock triggered it (protocols.md §8). An old leader therefore cannot expire a lease that a new leader has
+//! renewed.
 //!
-//! Deliberately absent: any promise that a lease ends on time. It ends when its group has a leader and a majority.
+//! A lease is not guaranteed to expire on time: expiry requires a leader and a quorum.
 
 mod calls;
 mod ending;
@@ -36,19 +37,19 @@ use crate::metrics;
 use crate::replica::Replica;
 use crate::txn::TxnCoordinator;
 
-/// Endings of a group that are under way at the same time, each of many leases: other writes come between them.
+/// The maximum number of concurrent expiry batches per group. The limit lets other writes through.
 const ENDINGS_MAX: usize = 1;
-/// Leases of a group that end alone at the same time.
+/// The maximum number of leases per group that are revoked individually at a time.
 const ALONE_MAX: usize = 64;
-/// Checkpoints of a group that are under way at the same time.
+/// The maximum number of concurrent checkpoints per group.
 const CHECKPOINTS_MAX: usize = 256;
-/// Calls of routers that are under way at the same time.
+/// The maximum number of concurrent requests from routers.
 const CALLS_MAX: usize = 16_384;
-/// Between two attempts to do what failed.
+/// The delay before a retry.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
-/// A step in the log may take this long.
+/// The timeout of one step through the log.
 const STEP_WAIT: Duration = Duration::from_secs(10);
-/// The loop looks around at least so often.
+/// The maximum time for which the loop sleeps.
 const IDLE: Duration = Duration::from_secs(3600);
 
 /// The leases of one group. Cheap to clone.
@@ -61,10 +62,10 @@ struct Parts {
     replica: Arc<Replica>,
     txns: TxnCoordinator,
     alive: Gauge,
-    /// The leases of this group in that.
+    /// This group's share of the `alive` gauge.
     counted: AtomicUsize,
     expiry: Mutex<Option<ExpiryQueue>>,
-    /// Changes whenever something of a lease that was under way has ended.
+    /// Changes whenever an in-flight operation on a lease finishes.
     settled: watch::Sender<u64>,
     expired: Mutex<expired::Queue>,
     together: Arc<Semaphore>,
@@ -92,7 +93,7 @@ impl Lessor {
         }
     }
 
-    /// Runs as long as the replica does; acts where it leads.
+    /// Runs for the lifetime of the replica, and is active while the replica leads.
     pub(crate) async fn run(self) {
         let mut leadership = self.parts.replica.group.watch_leadership();
         loop {
@@ -103,7 +104,7 @@ impl Lessor {
                 *self.lock() = None;
                 self.count(0);
                 self.settle();
-                // It may lead again already, in another term.
+                // The replica may already be the leader of a later term.
                 if *leadership.borrow() != now {
                     continue;
                 }
@@ -114,10 +115,10 @@ impl Lessor {
         }
     }
 
-    /// Keeps the time of all leases as long as this replica leads in a term.
+    /// Tracks the TTLs of all leases while this replica leads in `term`.
     async fn lead(&self, term: u64, leadership: &mut watch::Receiver<Leadership>) {
         let still = |now: &Leadership| now.here && now.term == term;
-        // Only a confirmed leader has applied all that earlier ones have committed.
+        // Only a confirmed leader has applied everything that earlier leaders committed.
         while self.parts.replica.group.confirm().await.is_err() {
             if !still(&leadership.borrow_and_update()) {
                 return;
@@ -137,14 +138,14 @@ impl Lessor {
                     }
                 }
                 () = self.parts.replica.published.leases().changed() => {}
-                // What was under way has its turn again.
+                // A lease whose operation has finished may be due again.
                 _ = settled.changed() => {}
                 () = sleep_until(next) => {}
             }
         }
     }
 
-    /// Does what is due; when the next is.
+    /// Starts all due checkpoints and expirations, and returns the next due time.
     fn act(&self, term: u64) -> Option<Instant> {
         let mut guard = self.lock();
         let expiry = guard.as_mut()?;
@@ -165,7 +166,7 @@ impl Lessor {
         expiry.next_at()
     }
 
-    /// Records how much time a lease has left.
+    /// Records the remaining TTL of a lease.
     async fn checkpoint(&self, term: u64, id: u64, grant: u64, rest: Duration) {
         let Ok(_place) = self.parts.checkpoints.acquire().await else {
             return;
@@ -189,10 +190,11 @@ impl Lessor {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<ExpiryQueue>> {
-        self.parts.expiry.lock().expect("no panic under this lock")
+        self.parts.expiry.lock().expect("the mutex is not poisoned")
     }
 
-    /// Works on the times of a term, with all that has been applied; `None` if it is over.
+    /// Runs `work` on the expiry queue of `term`, updated with all applied changes. Returns `None` if the term has
+    /// ended.
     fn with<T>(&self, term: u64, work: impl FnOnce(&mut ExpiryQueue) -> T) -> Option<T> {
         let mut guard = self.lock();
         let expiry = guard.as_mut().filter(|expiry| expiry.term == term)?;
@@ -217,7 +219,7 @@ fn step(kind: LeaseStepKind, id: u64, grant: u64) -> LeaseStep {
     }
 }
 
-/// A transaction of these operations, whatever there is.
+/// Builds an unconditional transaction.
 fn all(then: Vec<Operation>) -> Txn {
     Txn {
         then,
@@ -225,7 +227,7 @@ fn all(then: Vec<Operation>) -> Txn {
     }
 }
 
-/// The next question finds the leader.
+/// Returns the failure that makes the caller look up the leader again.
 fn over() -> Failure {
     Failure::NotLeader { leader: None }
 }

@@ -1,19 +1,19 @@
-//! Moves of vnodes between groups, as the groups' leaders drive them. The cluster map says what is to move, and the catalog
-//! decides when it has: whoever dies on the way, the next leader reads the same and goes on.
+//! Vnode moves between groups, driven by the group leaders. The cluster map lists the moves, and the catalog decides
+//! when each one commits, so a new leader can resume a move after a failure.
 //!
 //! ```text
-//!  leader of the old group                               leader of the new one
-//!    Adopt ──────────────────────────────────────────▶     makes room
-//!    Content, Content, … (served all the while) ─────▶     takes it in
-//!    Freeze: the vnodes stand still here
+//!  source leader                                         destination leader
+//!    Adopt ──────────────────────────────────────────▶     clears the vnodes
+//!    Content, Content, … (vnodes still served) ──────▶     imports the data
+//!    Freeze: the source stops serving the vnodes
 //!    Content, complete ──────────────────────────────▶
-//!    Flip ──▶ catalog: from here on there is no way back
-//!    Take ───────────────────────────────────────────▶     serves them, from a new revision on
+//!    Flip ──▶ catalog: the commit point
+//!    Take ───────────────────────────────────────────▶     serves the vnodes from a new revision
 //!    LetGo, End ──▶ catalog
 //! ```
 //!
-//! If the catalog doesn't answer to Flip, it is asked to begin the move anew under another number: then either that or the
-//! flip has happened, and never both.
+//! If Flip gets no response, the source requests a restart of the move under a new number. Exactly one of the flip and
+//! the restart takes effect.
 
 mod receive;
 mod rules;
@@ -38,14 +38,14 @@ use crate::replica::Replica;
 use crate::state::MoveStep;
 use crate::txn::TxnCoordinator;
 
-/// After something failed.
+/// The delay before a retry.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
-/// Between the parts of a step that takes several entries: others come between.
+/// The pause between the entries of a multi-entry step, which lets other writes through.
 const STEP_PAUSE: Duration = Duration::from_millis(2);
-/// One question to another group.
+/// The timeout of a request to another group.
 const ASK_WITHIN: Duration = Duration::from_secs(10);
 
-/// The task of one replica.
+/// The task that drives moves on one replica.
 pub(crate) struct Mover {
     pub(crate) replica: Arc<Replica>,
     pub(crate) txns: TxnCoordinator,
@@ -53,14 +53,14 @@ pub(crate) struct Mover {
     pub(crate) maps: watch::Receiver<Option<Arc<ClusterMap>>>,
     /// See [`Options::move_bytes_per_second`](crate::Options::move_bytes_per_second).
     pub(crate) bytes_per_second: u64,
-    /// Counts how often this one began to send.
+    /// The number of times this replica has started to send.
     pub(crate) begun: AtomicU64,
-    /// The last term in which it has led and known all that earlier leaders had done.
+    /// The last term in which this replica, as leader, had applied all entries of earlier leaders.
     pub(crate) caught_up: AtomicU64,
 }
 
 impl Mover {
-    /// Runs as long as the replica does; acts where it leads.
+    /// Runs for the lifetime of the replica, and is active while the replica leads.
     pub(crate) async fn run(mut self) {
         let mut leadership = self.replica.group.watch_leadership();
         loop {
@@ -77,7 +77,7 @@ impl Mover {
                 Ok(()) => Duration::MAX,
                 Err(failure) => {
                     let group = self.replica.group.id();
-                    tracing::debug!(group, ?failure, "vnodes don't move yet");
+                    tracing::debug!(group, ?failure, "vnode move failed; will retry");
                     AGAIN_AFTER
                 }
             };
@@ -93,7 +93,7 @@ impl Mover {
         }
     }
 
-    /// Does what this group has to do for the moves of a map.
+    /// Performs this group's part of the moves in a map.
     async fn look(&self, map: &ClusterMap) -> Result<(), Failure> {
         let group = GroupId(self.replica.group.id());
         let moves = &map.under_way().moves;
@@ -103,7 +103,7 @@ impl Mover {
         let is_unknown = |number: &u64| !moves.contains_key(number);
         let here = self.replica.published.moves();
         let mut left = here.arriving.iter().chain(here.frozen.keys());
-        // A leader that has just begun may not know yet what stands still here, and no map would tell it again.
+        // A new leader may not know yet which vnodes are frozen here, and no later map would trigger another check.
         let is_caught_up =
             self.caught_up.load(Ordering::Relaxed) == self.replica.group.leadership().term;
         let is_emptied = map.under_way().is_emptied(group, map.owners());
@@ -112,7 +112,7 @@ impl Mover {
         }
         let confirmed = self.replica.group.confirm().await;
         let term = confirmed.map_err(read::failure)?.term;
-        // Now all is applied that an earlier leader has done.
+        // All entries of earlier leaders are applied at this point.
         self.caught_up.store(term, Ordering::Relaxed);
         let here = self.replica.published.moves();
         for number in here.frozen.keys().copied().filter(is_unknown) {
@@ -127,7 +127,7 @@ impl Mover {
             if known.from == group {
                 Sender::new(self, map, term, *number, known).run().await?;
             } else if *number > self.replica.published.taken() {
-                // The old group asks for it too, if it can.
+                // The source group also requests this step, if it is available.
                 self.txns
                     .take_vnodes(*number, Instant::now() + ASK_WITHIN)
                     .await?;
@@ -139,8 +139,8 @@ impl Mover {
         }
     }
 
-    /// Lets this group go, which has no vnodes and gets none, once nothing stands prepared or decided in it: others may have
-    /// to ask for that.
+    /// Retires this emptied group once it has no prepared or decided transactions, whose status other groups may still
+    /// need.
     async fn retire(&self, map: &ClusterMap) -> Result<(), Failure> {
         let published = &self.replica.published;
         let here = published.moves();
@@ -155,7 +155,7 @@ impl Mover {
         }
     }
 
-    /// Ends what is left of a move that a map doesn't show, if that isn't only an old one.
+    /// Cleans up a move that is missing from the map, after the placement group confirms that the move has ended.
     async fn clean_up(&self, term: u64, number: u64, end: CommandBody) -> Result<(), Failure> {
         match self.placement.step_move(number, Step::None).await {
             Some(State::Over) => self.settle(term, end).await.map(drop),
@@ -164,7 +164,7 @@ impl Mover {
         }
     }
 
-    /// Has this group take a step, in as many entries as that needs.
+    /// Proposes a step repeatedly until it is complete.
     async fn settle(&self, term: u64, step: CommandBody) -> Result<(), Failure> {
         loop {
             let reply = self.replica.propose(term, step.clone()).await?;
@@ -176,7 +176,7 @@ impl Mover {
         }
     }
 
-    /// The name of who sends from now on: above all earlier ones.
+    /// Returns a new sender id that is higher than all earlier ones.
     fn next_sender(&self, term: u64) -> u64 {
         let begun = self.begun.fetch_add(1, Ordering::Relaxed);
         (term << 20) | (begun & 0xf_ffff)
@@ -185,7 +185,7 @@ impl Mover {
 
 fn no_placement() -> Failure {
     Failure::Unavailable {
-        reason: "the placement group doesn't answer".to_owned(),
+        reason: "the placement group is unavailable".to_owned(),
         unknown: false,
     }
 }

@@ -1,4 +1,4 @@
-//! The group that gets vnodes.
+//! The destination side of a vnode move.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,17 +17,17 @@ use crate::replica::Replica;
 use crate::state::MoveStep;
 use crate::txn::TxnCoordinator;
 
-/// Entries that the slowest replica may lack before the sender is kept waiting: it would need the whole state in the end, and then
-/// again and again. Most of them are parts of a move, of a quarter of a MiB each.
+/// The number of entries by which the slowest replica may lag before the sender is throttled. Without this backpressure
+/// the replica would need one snapshot after another. Most of the entries are move parts of 256 KiB.
 const BEHIND_MAX: u64 = 128;
-/// The sender takes a leader that is silent for longer for a lost one.
+/// The maximum throttling delay. The sender treats a leader that is silent for longer as lost.
 const WAIT_MAX: Duration = Duration::from_millis(500);
-/// Between two looks at the slowest replica.
+/// The interval between checks of the slowest replica.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// The order of the parts that a sender tells: several are on their way at a time, and may overtake each other.
+/// Orders the parts of a sender. Several parts are in flight at a time and may arrive out of order.
 pub(crate) struct PartOrder {
-    /// The sender, and its next part that may enter the log.
+    /// The current sender, and the number of its next part that may enter the log.
     next: watch::Sender<(u64, u64)>,
 }
 
@@ -40,7 +40,7 @@ impl Default for PartOrder {
 }
 
 impl PartOrder {
-    /// A sender begins, or does so again.
+    /// Starts the part sequence of a new sender.
     fn begin(&self, sender: u64) {
         self.next.send_if_modified(|next| {
             let is_new = next.0 != sender;
@@ -51,11 +51,11 @@ impl PartOrder {
         });
     }
 
-    /// Waits until the parts before this one have entered the log. Whoever has just been elected doesn't know the sender: then
-    /// the state refuses what comes too early.
+    /// Waits until all earlier parts have entered the log. A newly elected leader does not know the sender; the state
+    /// machine then rejects parts that arrive early.
     async fn reach(&self, sender: u64, part: u64) {
         let is_next = |next: &(u64, u64)| next.0 != sender || next.1 >= part;
-        // The sender of the channel is borrowed, so it is there.
+        // Cannot fail: `self` holds the channel's sender.
         _ = self.next.subscribe().wait_for(is_next).await;
     }
 
@@ -70,7 +70,7 @@ impl PartOrder {
     }
 }
 
-/// Answers what the leader of the old group asks for.
+/// Handles a request from the source group's leader.
 pub(crate) async fn receive(
     replica: Arc<Replica>,
     txns: TxnCoordinator,
@@ -112,7 +112,7 @@ async fn step(
             Err(Failure::Conflict) => Ok(Stepped::Refused),
             Err(failure) => Err(failure),
         },
-        None => Err(Failure::Invalid("an unknown step of a move".to_owned())),
+        None => Err(Failure::Invalid("unknown move step".to_owned())),
     }
 }
 
@@ -124,7 +124,7 @@ fn stepped(step: Option<MoveStep>) -> Stepped {
     }
 }
 
-/// The log decides whether this one still leads, so nobody else is asked.
+/// Proposes a part. No leadership confirmation is needed, because only the leader can commit the entry.
 async fn take_in(replica: &Replica, mut content: Content) -> Result<Stepped, Failure> {
     let space = replica.group.space();
     if space.quorum.max(space.leader) != SpaceState::Ok {
@@ -147,7 +147,7 @@ async fn take_in(replica: &Replica, mut content: Content) -> Result<Stepped, Fai
 }
 
 impl TxnCoordinator {
-    /// Makes vnodes whose content is here this group's, from a new revision on; `Conflict`: it lacks something.
+    /// Takes ownership of fully copied vnodes at a new revision. Fails with `Conflict` if the copy is incomplete.
     pub(crate) async fn take_vnodes(&self, number: u64, deadline: Instant) -> Result<(), Failure> {
         let take = Write {
             id: Some(RequestId::default()),

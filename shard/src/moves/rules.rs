@@ -1,9 +1,9 @@
-//! Routing rules, as a group's leader follows them.
+//! How a group's leader applies changes of the routing rules.
 //!
 //! ```text
-//!   a map shows rules that are to come ──▶ look, tell the catalog
-//!   all have looked                    ──▶ Close, look again, tell the catalog
-//!   a map shows newer rules in force   ──▶ Rules: what stood still goes on
+//!   the map shows pending rules       ──▶ scan for affected keys, report to the catalog
+//!   all groups have scanned           ──▶ Close, scan again, report to the catalog
+//!   the map shows newer active rules  ──▶ Rules: closed vnodes are served again
 //! ```
 
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use crate::read::{self, engine_failure};
 use crate::state::rules::Search;
 
 impl Mover {
-    /// Does what this group has to do for the routing rules of a map.
+    /// Performs this group's part of a change of the routing rules.
     pub(super) async fn follow_rules(&self, map: &ClusterMap) -> Result<(), Failure> {
         let change = map.under_way().rules.change.as_ref();
         let known = || {
@@ -34,7 +34,7 @@ impl Mover {
         }
         let confirmed = self.replica.group.confirm().await;
         let term = confirmed.map_err(read::failure)?.term;
-        // Now all is applied that an earlier leader has done; or the group has yet to begin.
+        // All entries of earlier leaders are applied at this point. Without rules, the group is not bootstrapped yet.
         let rules = known().ok_or(Failure::Moved { epoch: 0 })?;
         if rules.version() < map.rules().version() {
             let newer = wire::Rules::from(map.rules()).encode_to_vec();
@@ -46,7 +46,7 @@ impl Mover {
         }
     }
 
-    /// Looks for keys whose place would change; at last while the vnodes stand still that may have some.
+    /// Scans for keys that the new rules would relocate. The final scan runs while the affected vnodes are closed.
     async fn prepare_rules(
         &self,
         map: &ClusterMap,
@@ -58,7 +58,7 @@ impl Mover {
         let share: VnodeSet = share
             .filter(|vnode| map.owner(*vnode) == GroupId(group))
             .collect();
-        // The next map shows when vnodes that move have come to rest.
+        // Wait for moves to finish; a later map triggers another check.
         if share.is_empty() || !map.under_way().moves.is_empty() {
             return Ok(());
         }
@@ -88,7 +88,7 @@ impl Mover {
         }
     }
 
-    /// A key in some vnodes whose place other rules would change.
+    /// Returns a key in `vnodes` that the `others` rules would relocate.
     async fn misplaced(
         &self,
         vnodes: &VnodeSet,

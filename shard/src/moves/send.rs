@@ -1,4 +1,4 @@
-//! The group that has moving vnodes.
+//! The source side of a vnode move.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,25 +20,25 @@ use crate::read::engine_failure;
 use crate::state::departure::{Departure, Granted, unpacked_bytes};
 use crate::txn::TxnCoordinator;
 
-/// The vnodes stand still when no more than this is left to be told.
+/// The vnodes are frozen once a pass has copied no more than this.
 const LAST_BYTES: usize = 256 << 10;
-/// Or after so many passes: then they change as fast as they are told.
+/// The vnodes are also frozen after this many passes, because they change as fast as they are copied.
 const PASSES_MAX: usize = 20;
-/// They don't stand still for longer: what isn't done by then begins anew.
+/// The maximum freeze time. A move that has not finished by then restarts.
 const STILL_MAX: Duration = Duration::from_millis(1500);
-/// After a move was given up for which the other group's disks have no room.
+/// The backoff after a move was aborted because the destination lacks disk space.
 const NO_SPACE_PAUSE: Duration = Duration::from_secs(10);
-/// Leases of one transaction.
+/// The maximum number of leases registered in one transaction.
 const LEASES_MAX: usize = 500;
-/// Parts that are on their way at a time while the vnodes stand still.
+/// The maximum number of parts in flight while the vnodes are frozen.
 const PARTS_MAX: usize = 4;
 /// The interval of progress messages in the log.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
-/// The longest rest.
+/// The maximum pause between parts.
 const REST_MAX: Duration = Duration::from_secs(1);
 
-/// The pace of a copy while the vnodes are served. Clients write to the same disks, so the time by which a part exceeds the
-/// quickest one has delayed them too. The next part waits for as long again.
+/// Paces a copy while the vnodes are served. Clients write to the same disks, so the time by which a part exceeds the
+/// fastest part has delayed them too. The next part waits for that excess.
 struct Pace {
     next: Instant,
     quickest: Duration,
@@ -52,36 +52,36 @@ impl Pace {
         }
     }
 
-    /// A part was answered.
+    /// Records the latency of a part.
     fn note(&mut self, took: Duration) {
         self.quickest = self.quickest.min(took);
         let rest = (took - self.quickest).min(REST_MAX);
         self.next = self.next.max(Instant::now() + rest);
     }
 
-    /// Waits until the next part may go, and `least` of it.
+    /// Waits until the next part may be sent, and reserves at least `least` for it.
     async fn wait(&mut self, least: Duration) {
         sleep_until(self.next).await;
         self.next = Instant::now() + least;
     }
 }
 
-/// One move, as the leader of the old group drives it.
+/// One move, driven by the source group's leader.
 pub(super) struct Sender<'a> {
     mover: &'a Mover,
     map: &'a ClusterMap,
     term: u64,
     number: u64,
     known: &'a VnodeMove,
-    /// See [`Mover::next_sender`].
+    /// The sender id from [`Mover::next_sender`].
     name: u64,
     /// The number of the next part.
     part: u64,
-    /// The vnodes are served: there is time.
+    /// Set while the vnodes are served; the copy is not paced during the freeze.
     pace: Option<Pace>,
-    /// The parts that aren't answered, and how long the answers take.
+    /// The in-flight parts, which resolve to their result and latency.
     sent: JoinSet<(Result<Stepped, Failure>, Duration)>,
-    /// Leases whose homes know that the new group has keys of them.
+    /// Leases whose home groups know that the destination has keys attached to them.
     registered: BTreeSet<Granted>,
 }
 
@@ -107,23 +107,23 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// Goes on from wherever the move is.
+    /// Resumes the move from its current state.
     pub(super) async fn run(mut self) -> Result<(), Failure> {
         let here = self.mover.replica.published.moves();
         let is_flipped = match here.frozen.contains_key(&self.number) {
             _ if self.known.is_flipped => true,
-            // Nobody knows what was asked for when they were made to stand still.
+            // An earlier attempt froze the vnodes and may have requested the flip.
             true => self.take_back(Step::Again).await?,
             false => self.carry().await?,
         };
         match is_flipped {
             true => self.give().await,
-            // It is another move now, which the next map shows, or none.
+            // The move was cancelled, or restarted under a new number that the next map shows.
             false => Ok(()),
         }
     }
 
-    /// Tells all that is in the vnodes, at last while they stand still; whether they are the other group's then.
+    /// Copies the vnodes, the last pass while they are frozen. Returns whether ownership flipped to the destination.
     async fn carry(&mut self) -> Result<bool, Failure> {
         let told = match self.tell().await {
             Err(Failure::NoSpace(_)) => return self.give_up().await,
@@ -142,11 +142,7 @@ impl<'a> Sender<'a> {
             Ok(Err(_)) | Err(_) => false,
         };
         if !flipped && !self.take_back(Step::Again).await? {
-            tracing::info!(
-                number = self.number,
-                ?finished,
-                "a move of vnodes begins anew"
-            );
+            tracing::info!(number = self.number, ?finished, "restarting a vnode move");
             return Ok(false);
         }
         let meters = &self.mover.replica.meters;
@@ -154,7 +150,8 @@ impl<'a> Sender<'a> {
         Ok(true)
     }
 
-    /// The other group's disks have no room. The same move may be wanted again at once, so this takes a while.
+    /// Aborts a move whose destination lacks disk space. Backs off, because the same move may be planned again
+    /// immediately.
     async fn give_up(&self) -> Result<bool, Failure> {
         let is_flipped = self.take_back(Step::Abort).await?;
         if !is_flipped {
@@ -163,7 +160,7 @@ impl<'a> Sender<'a> {
         Ok(is_flipped)
     }
 
-    /// Lets the vnodes stay, unless they are the other group's already: whether they are.
+    /// Rolls the move back unless ownership has already flipped. Returns whether it has flipped.
     async fn take_back(&self, step: Step) -> Result<bool, Failure> {
         loop {
             match self.mover.placement.step_move(self.number, step).await {
@@ -183,9 +180,9 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// The vnodes are the other group's: it serves them, and here they are forgotten.
+    /// Completes a flipped move: the destination starts serving the vnodes, and the source drops them.
     async fn give(&mut self) -> Result<(), Failure> {
-        // It has all, unless another leader of this group has begun to tell it anew in between.
+        // The destination has all data, unless another source leader has restarted the copy in the meantime.
         while self.ask(Call::Take(self.number)).await? != Stepped::Done {
             let told = self.tell().await?;
             self.finish(told).await?;
@@ -203,11 +200,11 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// Tells nearly all of it, while the vnodes are served.
+    /// Copies most of the data while the vnodes are served.
     async fn tell(&mut self) -> Result<Departure, Failure> {
         self.name = self.mover.next_sender(self.term);
         self.part = 0;
-        // What was sent under the name before doesn't count any more.
+        // Parts that were sent under the previous sender id are obsolete.
         self.sent = JoinSet::new();
         let adopt = Adopt {
             r#move: self.number,
@@ -231,7 +228,7 @@ impl<'a> Sender<'a> {
                 break;
             }
             if !is_registered {
-                // Of those that are ending the keys are about to go.
+                // The keys of leases that are ending will be deleted soon.
                 sleep(AGAIN_AFTER).await;
             }
             self.next_pass(&mut told, false)?;
@@ -240,7 +237,7 @@ impl<'a> Sender<'a> {
         Ok(told)
     }
 
-    /// Tells the rest, while they stand still.
+    /// Freezes the vnodes and copies the remaining data.
     async fn finish(&mut self, mut told: Departure) -> Result<(), Failure> {
         self.pace = None;
         let freeze = Freeze {
@@ -263,12 +260,12 @@ impl<'a> Sender<'a> {
         let more = told.go_on(is_last, &replica.published, replica.group.view());
         match more.map_err(engine_failure)? {
             true => Ok(()),
-            // It was compacted.
+            // The required changes were compacted.
             false => Err(Failure::Conflict),
         }
     }
 
-    /// One pass; the bytes that it told.
+    /// Runs one pass and returns the number of bytes sent.
     async fn pass(&mut self, mut told: Departure) -> Result<(Departure, usize), Failure> {
         let (mut bytes, mut report_at) = (0, Instant::now() + REPORT_EVERY);
         loop {
@@ -293,7 +290,7 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// Sends the next part, as soon as there are few on their way.
+    /// Sends the next part as soon as the in-flight window allows.
     async fn send(&mut self, content: Content) -> Result<(), Failure> {
         let content = Content {
             r#move: self.number,
@@ -304,7 +301,7 @@ impl<'a> Sender<'a> {
         };
         self.part += 1;
         let bytes = unpacked_bytes(&content) as u64;
-        // The next one is read while the disks have yet to take the last.
+        // The next part is read while the destination is still writing the previous one.
         let ahead = if self.pace.is_some() { 1 } else { PARTS_MAX };
         self.arrived(ahead - 1).await?;
         if let Some(pace) = &mut self.pace {
@@ -322,8 +319,8 @@ impl<'a> Sender<'a> {
         Ok(())
     }
 
-    /// Waits until no more than so many parts are on their way. `Conflict`: somebody else drives the move, or the other group has
-    /// another leader, which lacks a part.
+    /// Waits until at most `left` parts are in flight. Fails with `Conflict` if another sender drives the move, or if
+    /// the destination has a new leader that lacks a part.
     async fn arrived(&mut self, left: usize) -> Result<(), Failure> {
         while self.sent.len() > left {
             let answered = self.sent.join_next().await;
@@ -340,7 +337,7 @@ impl<'a> Sender<'a> {
         Ok(())
     }
 
-    /// Asks the other group. `Refused` of anything but a take means that somebody else drives the move.
+    /// Sends a step to the destination. For any step except Take, `Refused` means that another sender drives the move.
     async fn ask(&self, call: Call) -> Result<Stepped, Failure> {
         let is_take = matches!(call, Call::Take(_));
         match ask(&self.mover.txns, self.known.to.0, call).await? {
@@ -349,7 +346,8 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// Tells the homes of leases that the new group has keys of them. `false`: not all know it; some may be ending.
+    /// Registers the destination with the home groups of leases that have keys in the moving vnodes. Returns `false` if
+    /// a registration failed, for example because the lease is ending.
     async fn register(&mut self, told: &Departure) -> bool {
         let mut homes: BTreeMap<u32, Vec<Granted>> = BTreeMap::new();
         for lease in told.leases().difference(&self.registered) {
@@ -400,7 +398,7 @@ async fn ask(txns: &TxnCoordinator, to: u32, call: Call) -> Result<Stepped, Fail
     match txns.ask_group(to, ask, Instant::now() + ASK_WITHIN).await? {
         ReplyBody::MoveStepped(stepped) => Ok(stepped.result()),
         _ => Err(Failure::Internal(
-            "a step of a move was answered with something else".to_owned(),
+            "unexpected response to a move step".to_owned(),
         )),
     }
 }

@@ -1,4 +1,4 @@
-//! The beginning of a group: its members, its first command, and the report of it.
+//! Bootstraps a group: initializes its membership, proposes its first command and reports it as active.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,12 +14,12 @@ use prost::Message;
 use crate::Activations;
 use crate::state::ReplicaView;
 
-/// After a replica could not be started, or a report could not be delivered.
+/// The delay before retrying a replica start or a report.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// The first replica of a new group names its members within this, or another one does.
+/// How long the other replicas wait for the first replica to initialize a new group before they do so themselves.
 const FIRST_WITHIN: Duration = Duration::from_secs(5);
 
-/// The first command of a group, by the map.
+/// Builds the first command of a group from the map.
 pub(crate) fn bootstrap(map: &ClusterMap, group: GroupId) -> Bootstrap {
     let owned: caucus_ring::VnodeSet = map
         .ring()
@@ -43,9 +43,8 @@ pub(crate) fn members(group: &caucus_ring::Group) -> BTreeMap<u64, u32> {
         .collect()
 }
 
-/// Begins a group: a replica names the members, its leader proposes the first command and reports when that is
-/// applied. Each step may be repeated, by this or another replica: all name the same members, which makes the same
-/// first entry.
+/// Bootstraps a group. A replica initializes the membership, and the leader proposes the first command and reports once
+/// it is applied. Any replica may repeat any step: all use the same members and so produce the same first entry.
 pub(crate) async fn begin(
     activations: Arc<dyn Activations>,
     group: Group,
@@ -53,18 +52,18 @@ pub(crate) async fn begin(
     bootstrap: Bootstrap,
     members: BTreeMap<u64, u32>,
 ) {
-    // The replica ids of a group are given out in the order of preference, so the smallest is first.
+    // A group's replica ids are assigned in order of preference, so the smallest goes first.
     let first = members.keys().next() == Some(&group.replica());
     let mut leadership = group.watch_leadership();
     if !first {
-        // The first may be gone for good.
+        // The first replica may have failed permanently.
         let begun = leadership.wait_for(|now| now.term > 0);
         _ = tokio::time::timeout(FIRST_WITHIN, begun).await;
     }
     if leadership.borrow().term == 0
         && let Err(error) = group.initialize(members).await
     {
-        tracing::error!(group = group.id(), %error, "a group cannot be initialized");
+        tracing::error!(group = group.id(), %error, "failed to initialize a group");
         return;
     }
     let command: Bytes = Command {
@@ -84,7 +83,7 @@ pub(crate) async fn begin(
                 return;
             }
         }
-        // Again when another leads, or after a while: the report may have been lost.
+        // Retry after a leader change or a timeout: the report may have been lost.
         match tokio::time::timeout(RETRY_AFTER, leadership.changed()).await {
             Ok(Ok(())) | Err(_) => {}
             Ok(Err(_)) => return,

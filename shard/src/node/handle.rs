@@ -1,4 +1,4 @@
-//! One group of a node, as requests reach it.
+//! The request entry points of one replica.
 
 use std::sync::Arc;
 
@@ -18,22 +18,22 @@ use crate::txn::TxnCoordinator;
 use crate::watch::FollowJob;
 use crate::write::job::WriteJob;
 
-/// One group as requests reach it.
+/// The queues and handlers through which requests reach one replica.
 pub(crate) struct ReplicaHandle {
     pub(crate) replica: Arc<Replica>,
     pub(crate) txns: TxnCoordinator,
     pub(crate) writes: mpsc::Sender<WriteJob>,
     pub(crate) reads: mpsc::Sender<ReadJob>,
-    /// For what isn't confirmed, and so doesn't wait for its turn.
+    /// Serves unconfirmed reads, which bypass the read queue.
     pub(crate) reading: Reads,
     pub(crate) follows: mpsc::Sender<FollowJob>,
     pub(crate) lessor: Lessor,
-    /// Ends its tasks.
+    /// Stops the replica's tasks.
     pub(crate) removed: CancellationToken,
 }
 
 impl ReplicaHandle {
-    /// A read that the leader confirms.
+    /// Queues a read that requires leadership confirmation.
     pub(crate) fn read(&self, request: Request, deadline: Instant, caller: Caller) {
         if let Some(job) = read_job(request, deadline, caller)
             && let Err(full) = self.reads.try_send(job)
@@ -42,7 +42,7 @@ impl ReplicaHandle {
         }
     }
 
-    /// A read that no majority has to confirm.
+    /// Serves a read that requires no quorum.
     pub(crate) fn unconfirmed(&self, request: Request, deadline: Instant, caller: Caller) {
         let txns = self.txns.clone();
         if let Some(RequestBody::Resolve(asked)) = request.body {
@@ -53,7 +53,7 @@ impl ReplicaHandle {
         }
     }
 
-    /// Tells the hash of the state; any replica may be asked.
+    /// Replies with the hash of the state. Any replica can serve this request.
     pub(crate) fn hash(&self, caller: Caller) {
         let hashed = self.replica.published.hash();
         let body = ReplyBody::Hashed(Hashed {

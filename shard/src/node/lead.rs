@@ -1,4 +1,4 @@
-//! An operator hands the lead of a group to another node.
+//! Leadership transfers that an operator requests.
 
 use caucus_api::shard::LeadTransfer;
 use caucus_api::shard::lead_transfer::Refusal;
@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use crate::caller::Caller;
 
-/// Hands the lead to the replica on the node `to`, or to the best one if that is 0. The same when repeated: a node that
-/// leads already keeps the lead.
+/// Transfers leadership to the replica on node `to`, or to the best candidate if `to` is 0. Idempotent: if `to` already
+/// leads, nothing changes.
 pub(crate) async fn transfer(group: Group, to: u32, deadline: Instant, caller: Caller) {
     let leadership = group.leadership();
     let own = leadership.leader.filter(|_| leadership.here);

@@ -1,4 +1,4 @@
-//! The node: starts the replicas that the cluster map gives it, and hands them what they are asked.
+//! The node: starts the replicas that the cluster map assigns to it, and dispatches requests to them.
 
 pub(crate) mod begin;
 pub(crate) mod handle;

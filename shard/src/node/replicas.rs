@@ -1,14 +1,15 @@
-//! Replicas that come and go: the group's leader makes Raft agree with the catalog, and a node lets go of what has left.
+//! Membership changes: the leader reconciles the Raft membership with the catalog, and a node deletes replicas that
+//! have left.
 //!
 //! ```text
 //!   map: change 7, 14 joins, 11 leaves
-//!     └─▶ leader: is 7 still wanted? ─▶ 14 gets the log ─▶ 14 keeps up ─▶ 14 votes instead of 11 ─▶ 7 is done
-//!   map without 11 ─▶ node of 11: is 11 a member? ─ no ─▶ it is removed
+//!     └─▶ leader: is 7 still wanted? ─▶ add 14 as learner ─▶ 14 catches up ─▶ 14 replaces 11 as voter ─▶ 7 is done
+//!   map without 11 ─▶ node of 11: is 11 a member? ─ no ─▶ delete the replica
 //! ```
 //!
-//! The leader asks before each step, and takes it only if the members are still those that it saw before it asked. So a
-//! leader with an old map can't bring back who has left: a later change begins only after this one has ended, and then the
-//! members are others.
+//! The leader checks with the placement group before each step, and takes the step only if the membership has not
+//! changed since before the check. A leader with a stale map therefore cannot re-add a removed replica: a later change
+//! starts only after this one has ended, and by then the membership differs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,17 +26,17 @@ use tokio::time::timeout;
 use crate::Activations;
 use crate::caller::Caller;
 
-/// Between two looks at a change that is under way.
+/// The interval between checks of a change in progress.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// Who has kept up for so many looks, one after the other, may vote.
+/// A learner is promoted after it has kept up for this many consecutive checks.
 const LOOKS: u32 = 4;
-/// For the votes when the leader is to leave.
+/// The timeout of the leadership transfer when the leader itself is being removed.
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(2);
 
-/// A change of this group's replicas, as the map shows it.
+/// A membership change of this group, according to the map.
 struct Wanted {
     change: ReplicaChange,
-    /// The replicas that vote at the end, and their nodes.
+    /// The final voters and their nodes.
     voters: BTreeMap<u64, u32>,
 }
 
@@ -59,8 +60,8 @@ impl Wanted {
     }
 }
 
-/// Carries out the changes of a group's replicas that the maps show, while this one leads. Of data groups, a shard does so
-/// by itself.
+/// Carries out the membership changes in the cluster map while this replica leads. A shard runs this automatically for
+/// data groups.
 pub async fn follow_changes(
     group: Group,
     mut maps: watch::Receiver<Option<Arc<ClusterMap>>>,
@@ -95,7 +96,7 @@ pub async fn follow_changes(
     }
 }
 
-/// Takes the next step, if there is one now. What fails is tried again at the next look.
+/// Takes the next step, if one is due. A failed step is retried at the next check.
 async fn step(group: &Group, wanted: &Wanted, placement: &dyn Activations, looks: &mut u32) {
     let Some(seen) = group.members() else { return };
     let (number, voters) = (wanted.change.number, wanted.voters());
@@ -114,7 +115,7 @@ async fn step(group: &Group, wanted: &Wanted, placement: &dyn Activations, looks
             group = group.id(),
             change = number,
             error,
-            "the replicas are not changed yet"
+            "membership change step failed; will retry"
         );
     }
 }
@@ -150,22 +151,22 @@ async fn next(
     let joins = wanted.change.joins.map(|joins| joins.0);
     if let Some(joins) = joins.as_ref().filter(is_behind) {
         *looks = 0;
-        return Err(format!("replica {joins} is behind"));
+        return Err(format!("replica {joins} has not caught up"));
     }
-    // Others may be gone, and are replaced next.
+    // A minority may be down; those replicas are replaced next.
     if 2 * voters.iter().filter(is_behind).count() >= voters.len() {
         *looks = 0;
-        return Err("most of those that are to vote are behind".to_owned());
+        return Err("no quorum of the new voters has caught up".to_owned());
     }
     *looks += 1;
     if *looks < LOOKS {
         return Ok(());
     }
     if !voters.contains(&group.replica()) {
-        // The next leader goes on.
+        // The next leader continues the change.
         let heirs = group.heirs();
         let heir = heirs.iter().find(|heir| voters.contains(&heir.replica));
-        let heir = heir.ok_or("nobody can take the lead")?;
+        let heir = heir.ok_or("no replica can take over leadership")?;
         let handed = group.transfer_lead(heir.replica, HAND_OVER_WITHIN).await;
         return handed.map(drop).map_err(|error| error.to_string());
     }
@@ -173,14 +174,14 @@ async fn next(
     set.map_err(|error| error.to_string())
 }
 
-/// For a planted bug: whether a map that says that a replica is to leave is taken for one that it has left by.
+/// Planted bug: treats a replica that the map schedules for removal as already removed.
 pub(crate) fn leaves_too_soon(map: &ClusterMap, group: GroupId, replica: u64) -> bool {
     let change = map.under_way().replicas.get(&group);
     let leaves = change.and_then(|change| change.leaves);
     planted::is(planted::WIPED_BY_OLD_MAP) && leaves.map(|leaves| leaves.0) == Some(replica)
 }
 
-/// Answers whether a replica is a member of the group, as of now.
+/// Replies whether a replica is currently a member of the group.
 pub(crate) async fn find_member(group: Group, replica: u64, caller: Caller) {
     let confirmed = group.confirm().await;
     let Some(members) = group.members().filter(|_| confirmed.is_ok()) else {

@@ -1,4 +1,4 @@
-//! What a node says of the groups that it leads, and does for those that lead too many.
+//! Load reports for the groups that a node leads, and leadership transfers that balance leaders.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -14,24 +14,24 @@ use super::shard::Shard;
 use crate::load::{Counted, SAMPLE};
 use crate::metrics;
 
-/// Keys that are told.
+/// The maximum number of hot keys per report.
 const KEYS_MAX: usize = 16;
-/// For the votes when another node is to lead.
+/// The timeout of a leadership transfer.
 const VOTES_WITHIN: Duration = Duration::from_secs(2);
 
-/// One led group, for reports.
+/// A group that this node leads, for reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Led {
     /// The group.
     pub group: u32,
     /// The term.
     pub term: u64,
-    /// The leading replica, which is here.
+    /// The local replica that leads.
     pub replica: u64,
 }
 
 impl Shard {
-    /// The groups that replicas here lead.
+    /// Returns the groups that this node leads.
     pub fn led(&self) -> Vec<Led> {
         let replicas = self.replicas();
         let led = replicas.values().filter_map(|handle| {
@@ -45,7 +45,7 @@ impl Shard {
         led.collect()
     }
 
-    /// Sets the gauges of the queues.
+    /// Updates the queue length gauges.
     pub fn gauge(&self) {
         let replicas = self.replicas();
         let full = |used: fn(&ReplicaHandle) -> usize| {
@@ -56,12 +56,13 @@ impl Shard {
         reads.set(full(|handle| handle.reads.max_capacity() - handle.reads.capacity()) as f64);
     }
 
-    /// The requests of the groups that are led here, which came in this time since the last call, and the size of their vnodes.
+    /// Returns the request rates and vnode sizes of the groups that this node leads. `passed` is the time since the
+    /// last call.
     pub async fn load(&self, passed: Duration) -> Load {
         let mut load = Load::default();
         for handle in self.replicas().values() {
             let (replica, published) = (&handle.replica, &handle.replica.published);
-            // Also where another one leads: whoever leads next begins with the requests that come then.
+            // Reset the counters on followers too, so that a new leader starts from zero.
             let (counted, keys) = published.load().take();
             if !replica.group.leadership().here {
                 continue;
@@ -114,7 +115,7 @@ impl Shard {
         load
     }
 
-    /// Hands the lead of a group over, if that is quickly done. Who wants it so finds out by later reports.
+    /// Makes a short, best-effort attempt to transfer leadership. The placement group sees the result in later reports.
     pub async fn hand_over(&self, wanted: HandOver) {
         let replicas = self.replicas();
         let Some(handle) = replicas.get(&wanted.group) else {
@@ -130,13 +131,13 @@ impl Shard {
                 group = wanted.group,
                 to = wanted.to,
                 ?handed,
-                "a lead goes to a node with fewer"
+                "transferring leadership to balance leaders"
             );
         }
     }
 }
 
-/// The bytes of each vnode's current and past records, without separately stored values.
+/// Returns the bytes of each vnode's current and history records, excluding separately stored values.
 fn sizes(engine: &dyn Engine, storage: keys::StorageId, vnodes: &VnodeSet) -> Vec<u64> {
     let kinds = [state_kind::CURRENT, state_kind::HISTORY];
     let ranges = vnodes

@@ -1,4 +1,4 @@
-//! Checks that a request has to pass before it may enter a queue or a log.
+//! Validates requests before they enter a queue or a log.
 
 use bytes::Bytes;
 use caucus_api::shard::{Prepare, Put, Request, Txn, Write};
@@ -13,24 +13,24 @@ use crate::read::{ReadJob, ReadRequest};
 use crate::state::txn;
 use crate::write::job::{Step, WriteKeys};
 
-/// A write that may enter the log.
+/// A validated write.
 pub(crate) struct Checked {
     pub(crate) write: Write,
     pub(crate) keys: WriteKeys,
     pub(crate) step: Option<Step>,
     pub(crate) session: u64,
-    /// A client named it.
+    /// Whether the write has an idempotency key.
     pub(crate) is_named: bool,
-    /// A transaction that writes in no branch.
+    /// Whether the write is a transaction that writes in no branch.
     pub(crate) reads_only: bool,
-    /// It is wanted only if it seems to change something.
+    /// Whether the write is skipped if it appears to be a no-op.
     pub(crate) is_guess: bool,
 }
 
-/// Checks a write. The caller names the nodes of a [`Failure::NoSpace`].
+/// Validates a write. The caller fills in the nodes of a [`Failure::NoSpace`].
 pub(crate) fn check_write(encoded: &Bytes, space: SpaceState) -> Result<Checked, Failure> {
     let write = Write::decode(encoded.clone())
-        .map_err(|error| Failure::Invalid(format!("the write cannot be read: {error}")))?;
+        .map_err(|error| Failure::Invalid(format!("failed to decode the write: {error}")))?;
     let id = write
         .id
         .ok_or_else(|| Failure::Invalid("the write has no request id".to_owned()))?;
@@ -41,21 +41,21 @@ pub(crate) fn check_write(encoded: &Bytes, space: SpaceState) -> Result<Checked,
             check_space(space)?;
             (WriteKeys::Key(write.key.clone()), None)
         }
-        // Deletes go on for longer: they are how space is made.
+        // Deletes are accepted for longer, because they free space.
         Some(WriteAction::Delete(_)) => {
             check_key(&write.key)?;
             check_space_to_delete(space)?;
             (WriteKeys::Key(write.key.clone()), None)
         }
         Some(WriteAction::Txn(tree)) => (check_txn(tree, space)?, None),
-        // Also where there is no space: it may be what makes some.
+        // Accepted even without space, because the transaction may free some.
         Some(WriteAction::Own(tree)) => (check_txn(tree, SpaceState::Ok)?, None),
         Some(WriteAction::Prepare(prepare)) => {
             let tree = prepare.txn.as_ref();
-            let tree = tree.ok_or_else(|| invalid("there is no transaction"))?;
+            let tree = tree.ok_or_else(|| invalid("the request has no transaction"))?;
             (check_txn(tree, space)?, Some(check_prepare(prepare)?))
         }
-        // They end what is in the state already.
+        // These steps finish transactions that are already in the state.
         Some(WriteAction::Commit(commit)) => {
             planted::at(planted::TXN_PARTICIPANT_COMMITTING);
             (WriteKeys::Nothing, Some(end(commit.attempt, true)))
@@ -64,8 +64,8 @@ pub(crate) fn check_write(encoded: &Bytes, space: SpaceState) -> Result<Checked,
         Some(WriteAction::Decide(_) | WriteAction::Forget(_) | WriteAction::Take(_)) => {
             (WriteKeys::Nothing, Some(Step::Follow))
         }
-        // The coordinator's leader makes it by itself.
-        Some(WriteAction::Settle(_)) | None => return Err(invalid("an unknown write")),
+        // Only the coordinator's leader creates Settle.
+        Some(WriteAction::Settle(_)) | None => return Err(invalid("unknown write action")),
     };
     Ok(Checked {
         keys,
@@ -82,7 +82,7 @@ fn end(attempt: u64, commits: bool) -> Step {
     Step::End { attempt, commits }
 }
 
-/// One that was named is remembered, so it goes through the log as others do.
+/// Whether a write can skip the log. One with an idempotency key cannot, because its outcome must be recorded.
 fn reads_only(write: &Write) -> bool {
     let tree = match &write.action {
         Some(WriteAction::Txn(tree)) => Some(tree),
@@ -99,7 +99,7 @@ fn invalid(why: &str) -> Failure {
 fn check_key(key: &[u8]) -> Result<(), Failure> {
     match key.is_empty() || key.len() > limits::KEY_BYTES_MAX {
         true => Err(Failure::Invalid(format!(
-            "a key has 1 to {} bytes",
+            "a key must be 1 to {} bytes long",
             limits::KEY_BYTES_MAX
         ))),
         false => Ok(()),
@@ -109,7 +109,7 @@ fn check_key(key: &[u8]) -> Result<(), Failure> {
 fn check_put(put: &Put) -> Result<(), Failure> {
     match put.value.len() > limits::VALUE_BYTES_MAX {
         true => Err(Failure::Invalid(format!(
-            "a value has at most {} bytes",
+            "a value must be at most {} bytes long",
             limits::VALUE_BYTES_MAX
         ))),
         false => Ok(()),
@@ -123,7 +123,7 @@ fn check_space(space: SpaceState) -> Result<(), Failure> {
     }
 }
 
-/// A deleted record takes its place in the history first.
+/// A delete needs some space, because the record first moves to the history.
 fn check_space_to_delete(space: SpaceState) -> Result<(), Failure> {
     match space {
         SpaceState::Full => Err(Failure::NoSpace(FullNodes::default())),
@@ -149,7 +149,7 @@ fn check_txn(tree: &Txn, space: SpaceState) -> Result<WriteKeys, Failure> {
 fn check_prepare(prepare: &Prepare) -> Result<Step, Failure> {
     let named = |group| prepare.participants.iter().any(|p| p.group == group);
     if !named(prepare.coordinator) {
-        return Err(invalid("the coordinator is no participant"));
+        return Err(invalid("the coordinator is not a participant"));
     }
     Ok(match prepare.attempt {
         0 => Step::Drive,
@@ -163,7 +163,7 @@ fn check_prepare(prepare: &Prepare) -> Result<Step, Failure> {
     })
 }
 
-/// The job of a request that is no write; `None`: it is none of a reader either, and its caller has been told so.
+/// Builds the job for a read request. For any other request, fails the caller and returns `None`.
 pub(crate) fn read_job(request: Request, deadline: Instant, caller: Caller) -> Option<ReadJob> {
     let what = match request.body {
         Some(RequestBody::Get(get)) => ReadRequest::Get(get),
@@ -187,7 +187,7 @@ pub(crate) fn read_job(request: Request, deadline: Instant, caller: Caller) -> O
             | RequestBody::Move(_),
         )
         | None => {
-            caller.fail(invalid("an unknown request"));
+            caller.fail(invalid("unknown request type"));
             return None;
         }
     };

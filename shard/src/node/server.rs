@@ -1,5 +1,5 @@
-//! Requests that arrive on links: taken frame by frame, answered as the groups answer, gathered again
-//! into frames.
+//! Serves requests from peer links: decodes frames, submits the requests to groups, and batches the replies into
+//! frames.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -11,16 +11,16 @@ use caucus_peer::{FRAME_BYTES_MAX, Frame, Handler, Link, Service};
 use prost::Message;
 use tokio::sync::mpsc;
 
-/// Answers that may wait for the writer of one link.
+/// The maximum number of replies queued for one link.
 const QUEUE_REPLIES_MAX: usize = 65_536;
-/// Answers of one frame.
+/// The maximum number of replies per frame.
 const FRAME_REPLIES_MAX: usize = 512;
-/// Bytes of answers of one frame; the first goes in any case...
+/// The maximum bytes of replies per frame. The first reply is always included.
 const FRAME_ANSWERS_BYTES_MAX: usize = 4 << 20;
-/// ... but for one that no frame can carry.
+/// The largest reply that a frame can carry.
 const ANSWER_BYTES_MAX: usize = FRAME_BYTES_MAX - 64;
 
-/// Takes the frames of [`Service::Shard`].
+/// Handles the frames of [`Service::Shard`].
 pub struct Server {
     groups: Arc<dyn Groups>,
     sessions: Mutex<HashMap<u64, Arc<Session>>>,
@@ -30,7 +30,7 @@ pub struct Server {
 struct Session {
     link: Arc<Link>,
     answers: mpsc::Sender<Reply>,
-    /// The open scans by call. Removing one cancels it. `None`: it is being submitted.
+    /// The in-flight scans by call id. Removing an entry cancels the scan. `None` marks a scan that is being submitted.
     scans: Mutex<HashMap<u64, Option<ScanGuard>>>,
 }
 
@@ -40,7 +40,7 @@ impl Session {
             return groups.submit(request, Box::new(move |reply| self.answer(reply)));
         }
         let (call, this) = (request.call, self.clone());
-        // The reply can come before the guard does.
+        // The reply can arrive before the guard is returned.
         self.scans().insert(call, None);
         let reply_to = Box::new(move |reply| {
             this.scans().remove(&call);
@@ -54,18 +54,18 @@ impl Session {
 
     fn answer(&self, reply: Reply) {
         if self.answers.try_send(reply).is_err() {
-            // The peer doesn't take its answers. It will ask again on another link.
+            // The peer is not reading its replies. It will retry on a new link.
             self.link.close();
         }
     }
 
     fn scans(&self) -> MutexGuard<'_, HashMap<u64, Option<ScanGuard>>> {
-        self.scans.lock().expect("no panic under this lock")
+        self.scans.lock().expect("the mutex is not poisoned")
     }
 }
 
 impl Server {
-    /// Serves the groups of a node.
+    /// Creates a server for the groups of a node.
     pub fn new(groups: Arc<dyn Groups>) -> Arc<Server> {
         Arc::new(Server {
             groups,
@@ -74,7 +74,7 @@ impl Server {
     }
 
     fn session_of(&self, link: &Arc<Link>) -> Arc<Session> {
-        let mut all = self.sessions.lock().expect("no panic under this lock");
+        let mut all = self.sessions.lock().expect("the mutex is not poisoned");
         if let Some(session) = all.get(&link.id()) {
             return session.clone();
         }
@@ -102,7 +102,7 @@ impl Handler for Server {
         let requests = match Requests::decode(frame.body) {
             Ok(requests) => requests,
             Err(error) => {
-                tracing::warn!(%error, "a peer sent requests that cannot be read");
+                tracing::warn!(%error, "failed to decode requests from a peer");
                 link.close();
                 return;
             }
@@ -144,13 +144,13 @@ async fn send_answers(link: Arc<Link>, mut queue: mpsc::Receiver<Reply>) {
     }
 }
 
-/// As many as fit into one frame.
+/// Takes as many replies as fit into one frame.
 fn take_frame(ready: &mut Vec<Reply>) -> Vec<Reply> {
     let (mut bytes, mut count) = (0, 0);
     for reply in ready.iter_mut() {
         let mut own = reply.encoded_len();
         if own > ANSWER_BYTES_MAX {
-            // The peer would close the link, ask again on another one, and be answered the same.
+            // Otherwise the peer would close the link, retry on a new one, and get the same reply.
             *reply = without_answers(reply);
             own = reply.encoded_len();
         }
@@ -164,10 +164,10 @@ fn take_frame(ready: &mut Vec<Reply>) -> Vec<Reply> {
     std::mem::replace(ready, rest)
 }
 
-/// An answer in place of one that is too large.
+/// Builds the substitute for an oversized reply.
 fn without_answers(reply: &Reply) -> Reply {
     let body = match &reply.body {
-        // It was executed.
+        // The transaction was executed, so it must not be reported as failed.
         Some(ReplyBody::Txn(done)) if done.problem.is_none() => ReplyBody::Txn(TxnDone {
             revision: done.revision,
             path: done.path.clone(),
@@ -175,7 +175,7 @@ fn without_answers(reply: &Reply) -> Reply {
             ..TxnDone::default()
         }),
         Some(_) | None => {
-            let why = format!("its answer has more than {ANSWER_BYTES_MAX} bytes: ask for less");
+            let why = format!("the response exceeds {ANSWER_BYTES_MAX} bytes; request less data");
             ReplyBody::Error(Failure::Invalid(why).into())
         }
     };

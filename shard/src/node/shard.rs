@@ -1,4 +1,4 @@
-//! The data groups of a node: started as the cluster map says, reached by requests.
+//! The data groups of a node: starts replicas according to the cluster map and dispatches requests to them.
 
 use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
@@ -45,36 +45,35 @@ use crate::write::sequencer::{Sequencer, Sessions};
 use crate::write::spared::changes_nothing;
 use crate::{Options, RevisionSource};
 
-/// A request that names no deadline gets this one.
+/// The timeout of a request that specifies none.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(5);
-/// For the question whether a replica is still a member of its group.
+/// The timeout for checking whether a replica is still a member of its group.
 const FIND_WITHIN: Duration = Duration::from_secs(2);
 
-/// The way to tell the placement group how far a group is.
+/// Reports the progress of groups to the placement group.
 pub trait Activations: Send + Sync + 'static {
-    /// Tells the placement group that `group` has applied its first command; `false`: not delivered.
+    /// Reports that `group` has applied its first command. Returns `false` if the report was not delivered.
     fn activate(&self, group: u32) -> BoxFuture<'static, bool>;
 
-    /// Whether the placement group still wants a change of a group's replicas; `false` also if it doesn't answer.
+    /// Returns whether the placement group still wants a membership change; `false` also if it does not respond.
     fn wants_change(&self, group: u32, number: u64) -> BoxFuture<'static, bool>;
 
-    /// Tells the placement group that a group has the replicas that a change gives it. To be told again as long as the map
-    /// shows the change.
+    /// Reports that a membership change is complete. The caller repeats the report as long as the map shows the change.
     fn end_change(&self, group: u32, number: u64) -> BoxFuture<'static, ()>;
 
-    /// Tells the placement group that nobody needs an emptied group any more, as seen by the map of an epoch; `false`: it isn't
-    /// gone yet.
+    /// Reports that an emptied group is no longer needed, according to the map of `epoch`. Returns `false` if the group
+    /// is not removed yet.
     fn retire(&self, group: u32, epoch: u64) -> BoxFuture<'static, bool>;
 
-    /// Tells the placement group how far a move of vnodes is; what became of the move, or `None`: it doesn't answer, and the
-    /// step may have been taken.
+    /// Reports a step of a vnode move and returns the move's state. `None` means no response; the step may have been
+    /// applied.
     fn step_move(&self, number: u64, step: Step) -> BoxFuture<'static, Option<State>>;
 
-    /// Tells the placement group how far a group is with routing rules that are to come into force; `false`: to be told again.
+    /// Reports a group's progress with pending routing rules. Returns `false` if the report must be retried.
     fn tell_of_rules(&self, news: RulesNews) -> BoxFuture<'static, bool>;
 }
 
-/// The parts of a [`Shard`].
+/// The dependencies of a [`Shard`].
 pub struct ShardParts {
     /// This node.
     pub node: NodeId,
@@ -82,17 +81,17 @@ pub struct ShardParts {
     pub host: Arc<Host>,
     /// The source of revisions.
     pub revisions: Arc<dyn RevisionSource>,
-    /// The way to other groups, for transactions over several.
+    /// The client for other groups, used by cross-group transactions.
     pub others: Arc<dyn OtherGroups>,
-    /// The way to report new groups.
+    /// The client for reports to the placement group.
     pub activations: Arc<dyn Activations>,
-    /// By which names of requests are forgotten.
+    /// The clock by which idempotency keys expire.
     pub clock: Clock,
-    /// The cluster map as it changes.
+    /// The stream of cluster maps.
     pub maps: watch::Receiver<Option<Arc<ClusterMap>>>,
-    /// Settings.
+    /// The options of all groups.
     pub options: Options,
-    /// Ends everything.
+    /// Stops all tasks.
     pub shutdown: CancellationToken,
 }
 
@@ -115,7 +114,7 @@ struct Inner {
 }
 
 impl Shard {
-    /// Follows the map and starts what it assigns to this node.
+    /// Starts following the cluster map and running the replicas that it assigns to this node.
     pub fn start(parts: ShardParts) -> Shard {
         let meters = Arc::new(Meters::new());
         let inner = Arc::new(Inner {
@@ -191,8 +190,8 @@ impl Shard {
         }
     }
 
-    /// Removes the replicas that the map has here no more, if their groups say so too: a map alone may be an old one.
-    /// `false`: not all are settled.
+    /// Deletes the replicas that the map no longer assigns to this node, once their groups confirm the removal: the map
+    /// alone may be stale. Returns `false` if a retry is needed.
     async fn let_go(&self, map: &ClusterMap) -> bool {
         let mut complete = true;
         for (group, replica) in self.inner.parts.host.stored() {
@@ -212,11 +211,11 @@ impl Shard {
             self.remove(group, replica);
             match self.inner.parts.host.wipe(group, replica).await {
                 Ok(()) => {
-                    tracing::info!(group, replica, "a replica has left");
+                    tracing::info!(group, replica, "deleted a replica that left its group");
                     self.bear_again(map, group, replica).await;
                 }
                 Err(error) => {
-                    tracing::error!(group, replica, %error, "a replica that has left cannot be removed");
+                    tracing::error!(group, replica, %error, "failed to delete a replica that left its group");
                     complete = false;
                 }
             }
@@ -224,7 +223,7 @@ impl Shard {
         complete
     }
 
-    /// For a planted bug: a replica that was removed starts again with nothing, as if an old map had it still.
+    /// Planted bug: restarts a removed replica with empty state, as if a stale map still listed it.
     async fn bear_again(&self, map: &ClusterMap, group: u32, replica: u64) {
         if planted::is(planted::REPLICA_BORN_TWICE)
             && let Some(record) = map.group(GroupId(group))
@@ -233,7 +232,7 @@ impl Shard {
         }
     }
 
-    /// Whether a group says that a replica is no member any more.
+    /// Whether the group confirms that a replica is no longer a member.
     async fn has_left(&self, group: u32, replica: u64) -> bool {
         let asked = RequestBody::FindMember(FindMember { replica });
         let others = &self.inner.parts.others;
@@ -243,8 +242,8 @@ impl Shard {
         found == Some(ReplyBody::MemberFound(gone))
     }
 
-    /// Starts the replicas that the map has here and that don't run yet. `false`: not all could be.
-    /// `errors` has the last error of each group, so that retries do not repeat it in the log.
+    /// Starts the replicas that the map assigns to this node and that are not running. Returns `false` if any failed to
+    /// start. `errors` holds the last error of each group, so that retries do not log it again.
     async fn take_up(&self, map: &ClusterMap, errors: &mut HashMap<u32, String>) -> bool {
         let mut complete = true;
         for group in map.groups() {
@@ -259,7 +258,7 @@ impl Shard {
                 continue;
             };
             if errors.insert(group.id.0, error.to_string()) != Some(error.to_string()) {
-                tracing::error!(group = group.id.0, %error, "a replica cannot be started");
+                tracing::error!(group = group.id.0, %error, "failed to start a replica");
             }
             complete = false;
         }
@@ -354,7 +353,7 @@ impl Shard {
         });
     }
 
-    /// Lets a replica do its part when its group is to have other replicas, other vnodes or another format.
+    /// Spawns the replica's tasks for membership changes, vnode moves and format conversion.
     fn follow_changes(
         &self,
         replica: &Arc<Replica>,
@@ -380,14 +379,14 @@ impl Shard {
         self.spawn_until(removed, Conversion { replica, maps }.run());
     }
 
-    /// From now on requests reach it.
+    /// Makes a replica reachable by requests.
     fn add(&self, handle: ReplicaHandle) {
         self.change(|replicas| {
             replicas.insert(handle.replica.group.id(), Arc::new(handle));
         });
     }
 
-    /// From now on no request reaches it, and its tasks end.
+    /// Makes a replica unreachable and stops its tasks.
     fn remove(&self, group: u32, replica: u64) {
         self.change(|replicas| {
             let is_it = |handle: &Arc<ReplicaHandle>| handle.replica.group.replica() == replica;
@@ -404,7 +403,7 @@ impl Shard {
             .inner
             .changing
             .lock()
-            .expect("no panic under this lock");
+            .expect("the mutex is not poisoned");
         let mut replicas = HashMap::clone(&self.inner.replicas.load());
         change(&mut replicas);
         self.inner.replicas.store(Arc::new(replicas));
@@ -437,7 +436,7 @@ impl Shard {
             self.inner.scans.note_foreground();
         }
         match request.body {
-            // Any replica may be asked for its hash.
+            // Any replica can serve its hash.
             Some(RequestBody::Hash(_)) => handle.hash(caller),
             _ if request.any_replica => handle.unconfirmed(request, deadline, caller),
             _ if !leadership.here => {
@@ -484,7 +483,7 @@ impl Shard {
         }
     }
 
-    /// Puts a write into its queue.
+    /// Validates and queues a write.
     fn write(
         &self,
         handle: &ReplicaHandle,
@@ -520,11 +519,11 @@ impl Shard {
             encoded,
             deadline,
         };
-        // Over groups it takes more than this replica to say that.
+        // The no-op check of a cross-group transaction needs the other groups too.
         if sparing == Sparing::Guess && matches!(job.step, Some(TxnStep::Drive)) {
             return handle.txns.guess(job, checked.write);
         }
-        // As of a revision that is known to be granted; without one it goes through the log.
+        // Evaluate at a revision that is known to be granted. Without one, the request goes through the log.
         let unsure = !checked.reads_only;
         if (!unsure || sparing == Sparing::Look) && at_least > 0 {
             return handle.txns.read_only(job, unsure);
@@ -532,12 +531,12 @@ impl Shard {
         let step = job.step;
         handle.txns.execute(job, checked.write);
         if let Some(TxnStep::End { attempt, .. }) = step {
-            // Now that it is in the queue, others may come behind it.
+            // The commit or abort is queued, so writes that wait for its locks may be queued after it.
             handle.replica.published.prepared().ends(attempt, true);
         }
     }
 
-    /// Lets the group forget; not a matter for its queues.
+    /// Compacts the group's history, bypassing its queues.
     fn compact(
         &self,
         handle: &ReplicaHandle,
@@ -552,7 +551,7 @@ impl Shard {
             match tokio::time::timeout_at(deadline, compacting).await {
                 Ok(Ok(())) => caller.answer(ReplyBody::Outcome(Default::default()), 0),
                 Ok(Err(failure)) => caller.fail(failure),
-                // It may be asked for again: it only rises.
+                // Safe to retry: the compacted revision only increases.
                 Err(_) => caller.fail(Failure::Deadline { unknown: false }),
             }
         });
@@ -576,7 +575,7 @@ impl Groups for Shard {
     }
 }
 
-/// Of what is asked of a leader.
+/// Whether the leader can serve a request without a quorum.
 fn needs_no_majority(asked: &RequestBody) -> bool {
     match asked {
         RequestBody::Resolve(_) => true,

@@ -10,7 +10,7 @@ use super::requests::{Checked, check_write};
 pub(super) fn admit(group: &Group, encoded: &Bytes) -> Result<Checked, Failure> {
     let space = group.space();
     match check_write(encoded, space.quorum.max(space.leader)) {
-        // The router retries this one, and reaches the next leader.
+        // The router retries this failure and reaches the next leader.
         Err(Failure::NoSpace(_)) if check_write(encoded, space.quorum).is_ok() => {
             Err(Failure::Busy(format!(
                 "the leader of group {} is short of disk space and is transferring its leadership",

@@ -1,4 +1,4 @@
-//! Takes a read through the node's scan budget.
+//! Admits reads through the node's scan budget.
 
 use caucus_api::{Failure, ReplyBody};
 
@@ -6,10 +6,10 @@ use super::budget::Budget;
 use super::scans::Class;
 use super::{ReadJob, ReadRequest, Reads};
 
-/// A read of more vnodes than this gets a thread that may block.
+/// A read of more vnodes than this runs on a blocking thread.
 const VNODES_INLINE_MAX: usize = 4;
 
-/// The class in which a read starts. A listing changes its class when it outgrows the inline budget.
+/// Returns the initial class of a read. A listing changes class when it exceeds the inline budget.
 pub(super) fn class_of(request: &ReadRequest) -> Class {
     let by_vnodes = |packed: &[u8]| match packed.len() > 3 * VNODES_INLINE_MAX {
         true => Class::Short,
@@ -24,7 +24,7 @@ pub(super) fn class_of(request: &ReadRequest) -> Class {
 }
 
 impl ReadJob {
-    /// Moves a listing to the class of long ones.
+    /// Reclassifies a listing as long.
     pub(super) fn into_long(self) -> ReadJob {
         ReadJob {
             class: Class::Listing,
@@ -50,7 +50,8 @@ impl ReadJob {
 }
 
 impl Reads {
-    /// Waits until a read may run on a blocking thread; `None`: it was rejected or cancelled, and has been answered.
+    /// Waits until a read may run on a blocking thread. Returns `None` after failing a read that was rejected or
+    /// cancelled.
     pub(super) async fn admit(&self, mut job: ReadJob) -> Option<ReadJob> {
         let scans = &self.replica.scans;
         scans.note_revision(self.replica.published.highest());

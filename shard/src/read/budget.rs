@@ -1,8 +1,8 @@
 //! The limits of a scan.
 //!
-//! A listing starts on an async worker, where most finish in microseconds. One that outgrows the inline budget starts again on
-//! a blocking thread, so that heartbeats, writes and point reads stay prompt. There it ends at its deadline, or when its
-//! caller has gone.
+//! A listing starts on an async worker, where most finish in microseconds. A listing that exceeds the inline budget
+//! restarts on a blocking thread, so that heartbeats, writes and point reads are not delayed. There it stops at its
+//! deadline or when its caller cancels it.
 
 use caucus_engine::Error;
 use tokio::time::Instant;
@@ -13,12 +13,12 @@ const STEP_BYTES: usize = 512 << 10;
 /// Added for each record, so that many small records cost as much as their processing does.
 const RECORD_OVERHEAD_BYTES: usize = 64;
 
-/// The reason that a scan has no result.
+/// The reason a scan stopped without a result.
 #[derive(Debug)]
 pub(crate) enum Interrupted {
     /// The scan is too long for an async worker.
     TooLong,
-    /// The request's deadline has passed, or its caller has gone.
+    /// The deadline passed or the caller cancelled the request.
     Deadline,
     /// The engine failed.
     Engine(Error),
@@ -40,7 +40,7 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    /// For a scan on an async worker.
+    /// Creates the budget of a scan on an async worker.
     pub(crate) fn inline() -> Budget {
         Budget {
             deadline: None,
@@ -49,7 +49,7 @@ impl Budget {
         }
     }
 
-    /// For a scan on a blocking thread.
+    /// Creates the budget of a scan on a blocking thread.
     pub(crate) fn until(deadline: Instant) -> Budget {
         Budget {
             deadline: Some(deadline),
@@ -63,7 +63,7 @@ impl Budget {
         Budget { gone, ..self }
     }
 
-    /// Accounts for one record with so many bytes of key and value.
+    /// Charges one record whose key and value total `bytes`.
     pub(crate) fn spend(&mut self, bytes: usize) -> Result<(), Interrupted> {
         self.step_bytes += bytes + RECORD_OVERHEAD_BYTES;
         if self.step_bytes <= STEP_BYTES {

@@ -1,7 +1,7 @@
-//! Listing the keys of a range: the vnodes' keys, merged in key order.
+//! Lists the keys of a range by merging vnodes in key order.
 //!
-//! Keys are stored by vnode, so a range over many vnodes is a merge of one scan a vnode. Scans are
-//! opened for vnodes that may hold keys only, and read as the merge needs them. Only the values of the page are read.
+//! Keys are stored by vnode, so a range over many vnodes merges one scan per vnode. Scans are opened only for vnodes
+//! that may hold keys, and advance as the merge needs them. Only the values on the page are read.
 
 use bytes::Bytes;
 use caucus_api::arrange::record_passes;
@@ -12,7 +12,7 @@ use super::budget::{Budget, Interrupted};
 use crate::state::range_scan::{FirstKeys, KeyRange, RangeScan};
 use crate::state::values::Stored;
 
-/// Lists a range as `list` asks. `known` holds for the range's start; afterwards it holds for the page's.
+/// Lists a range. `known` must be valid for the start of the range, and is valid for the start of the page on return.
 pub(crate) fn list(
     range: KeyRange<'_>,
     list: &List,
@@ -51,7 +51,8 @@ pub(crate) fn list(
 /// Keys with their records, or folded prefixes without one.
 type Page = Vec<(Bytes, Option<Stored>)>;
 
-/// Selects the page from the heads, and charges the values that it will need. Also returns the key from which a count is missing.
+/// Selects the page from the heads and charges for the values that it will load. Also returns the first key that is not
+/// counted yet.
 fn select(
     scan: &mut RangeScan<'_>,
     (list, limit): (&List, usize),
@@ -102,7 +103,7 @@ fn select(
     Ok((page, None))
 }
 
-/// The common prefix that stands for a key, up to and with the delimiter.
+/// Returns the common prefix that represents a key, up to and including the delimiter.
 fn fold(key: &Bytes, list: &List) -> Option<Bytes> {
     if list.delimiter.is_empty() {
         return None;

@@ -1,4 +1,4 @@
-//! Listings against a plain model: a sorted map, filtered and folded.
+//! Tests listings against a simple model: a sorted map that is filtered and folded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,7 +39,7 @@ fn unbounded(
     list(range, asked, &mut FirstKeys::new(), &mut budget)
 }
 
-/// Users' keys with the vnode that each lies in, and their values' lengths.
+/// User keys, each with its vnode and value length.
 type Stored = BTreeMap<Vec<u8>, (u16, usize)>;
 
 fn record(key: &[u8], bytes: usize) -> Record {
@@ -51,7 +51,7 @@ fn record(key: &[u8], bytes: usize) -> Record {
     }
 }
 
-/// Writes the keys, between keys of other storages, vnodes and kinds that no listing may show.
+/// Writes the keys, along with keys of other storages, vnodes and kinds that no listing may return.
 fn store(engine: &dyn Engine, stored: &Stored) {
     let mut batch = WriteBatch::new();
     for (key, (vnode, bytes)) in stored {
@@ -86,7 +86,7 @@ fn vnodes() -> VnodeSet {
     (0..4).map(Vnode).collect()
 }
 
-/// All items that the range has, page after page as a caller would ask for them.
+/// Returns all items in the range by paging as a client would.
 fn walk(engine: &dyn Engine, vnodes: &VnodeSet, list: &List) -> Vec<Item> {
     let mut next = list.clone();
     let mut items = Vec::new();
@@ -97,16 +97,19 @@ fn walk(engine: &dyn Engine, vnodes: &VnodeSet, list: &List) -> Vec<Item> {
         if !page.more {
             return items;
         }
-        let last = items.last().expect("a page that has more is not empty");
+        let last = items.last().expect("a page with `more` set is not empty");
         next.start = match last.record {
             Some(_) => [&last.key[..], b"\0"].concat().into(),
             None => keys::prefix_end(&last.key),
         };
-        assert!(!next.start.is_empty(), "more, after the last of all keys");
+        assert!(
+            !next.start.is_empty(),
+            "`more` is set after the last possible key"
+        );
     }
 }
 
-/// The same from the model.
+/// Returns the items that the model expects.
 fn expected(stored: &Stored, vnodes: &VnodeSet, list: &List) -> Vec<Item> {
     let mut folded = BTreeSet::new();
     let mut items = Vec::new();
@@ -156,7 +159,7 @@ fn ranges() -> impl Strategy<Value = (List, VnodeSet)> {
     let vnodes = prop::collection::btree_set(0..6_u16, 0..6);
     (bound.clone(), bound, delimiter, limits, 0..4_u32, vnodes).prop_map(
         |(start, end, delimiter, (limit, bytes_max, keys_only), cut, vnodes)| {
-            // As a caller does: all keys of the range begin with what isn't searched.
+            // As in real requests, all keys of the range share the prefix that is not searched for the delimiter.
             let prefix_length = cut.min(start.len() as u32);
             let prefix = &start[..prefix_length as usize];
             let prefix_end = keys::prefix_end(prefix).to_vec();
@@ -184,14 +187,14 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(1000) })]
 
     #[test]
-    fn pages_have_every_key_once_and_in_order(
+    fn pages_contain_every_key_once_and_in_order(
         stored in keys_in_vnodes(),
         (list, vnodes) in ranges(),
     ) {
         let engine = fill(&stored);
         let wanted = expected(&stored, &vnodes, &list);
         prop_assert_eq!(walk(&engine, &vnodes, &list), wanted.clone());
-        // In one page too, if it is long enough; and then nothing follows.
+        // A large enough limit returns everything in one page.
         let whole = List { limit: 1000, bytes_max: 0, ..list };
         let page = unbounded(&engine, STORAGE, &vnodes, &whole, ReadAt::Now).unwrap();
         prop_assert_eq!(page, Listed { count: wanted.len() as u64, items: wanted, ..Listed::default() });
@@ -214,7 +217,7 @@ fn asked(start: &'static str, end: &'static str) -> List {
 }
 
 #[test]
-fn an_empty_range_has_nothing() {
+fn empty_range_lists_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let options = Options {
         reserve_bytes: 0,
@@ -256,7 +259,7 @@ fn an_empty_range_has_nothing() {
 }
 
 #[test]
-fn delimiters_of_one_byte_and_of_several() {
+fn single_and_multi_byte_delimiters_fold_keys() {
     let engine = fill(&stored(&[
         "/p/",
         "/p/a",
@@ -298,7 +301,7 @@ fn delimiters_of_one_byte_and_of_several() {
 }
 
 #[test]
-fn a_page_ends_when_it_has_its_bytes() {
+fn page_ends_at_its_byte_limit() {
     let sizes: Stored = [("a", 100), ("b", 100), ("c", 100)]
         .map(|(key, bytes)| (key.as_bytes().to_vec(), (0, bytes)))
         .into();
@@ -315,7 +318,7 @@ fn a_page_ends_when_it_has_its_bytes() {
             "{bytes_max}"
         );
     }
-    // Values that aren't answered don't count.
+    // Values that are not returned do not count.
     let list = List {
         bytes_max: 102,
         keys_only: true,
@@ -326,7 +329,7 @@ fn a_page_ends_when_it_has_its_bytes() {
 }
 
 #[test]
-fn limits_of_zero_and_beyond_all_bounds() {
+fn zero_and_oversized_limits_are_clamped() {
     let engine = fill(&stored(&["a", "b"]));
     for (limit, count) in [(0, 1), (1, 1), (2, 2), (u32::MAX, 2)] {
         let list = List {

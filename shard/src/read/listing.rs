@@ -15,7 +15,8 @@ use crate::state::versions::{self, ReadAt};
 use crate::state::{self, Scope};
 
 impl Reads {
-    /// The response and the highest revision in it; `None` if the listing is long and must wait for the scan budget.
+    /// Returns the response and the highest revision in it, or `None` if the listing is long and must wait for the scan
+    /// budget.
     pub(super) fn list(
         &self,
         list: &List,
@@ -28,7 +29,7 @@ impl Reads {
             Err(failure) => return Some(Err(failure)),
         };
         let (scans, is_long) = (&self.replica.scans, job.class == Class::Listing);
-        // The pages of one listing have these in common.
+        // These fields are the same for all pages of one listing.
         let paged = (
             self.replica.group.id(),
             list.revision,
@@ -69,10 +70,11 @@ impl Reads {
     ) -> Result<Listed, Interrupted> {
         let snapshot = self.replica.group.view().engine().snapshot();
         let snapshot = snapshot.as_ref();
-        // After the snapshot: it then names every vnode that holds keys in it.
+        // Load after taking the snapshot, so that the set includes every vnode with keys in the snapshot.
         let occupied = asked.intersection(&self.replica.published.occupied());
         let when = match job.what.when() {
-            // Nothing in the snapshot is newer, so the current records are the ones. The published revision lags.
+            // The snapshot has nothing newer, so the current records suffice. The published revision may lag and cannot
+            // be used here.
             ReadAt::Revision(at) if state::highest(snapshot, storage)? <= at => ReadAt::Now,
             when => when,
         };

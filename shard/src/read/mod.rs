@@ -1,10 +1,10 @@
-//! Linearizable reads of one group: one leadership confirmation for all that wait.
+//! Linearizable reads of one group, with one leadership confirmation for all waiting reads.
 //!
-//! For each read (protocols.md §5): the confirmation began after it arrived; every write of its keys
-//! that was under way when it arrived is settled; then the state is read as it is. A leader that
-//! loses a write's fate answers "ask the new leader", never with data.
+//! For each read (protocols.md §5), the confirmation starts after the read arrived, every write to its keys that was in
+//! flight on arrival is resolved, and then the current state is read. A leader that cannot learn the outcome of such a
+//! write returns `NotLeader`, never data.
 //!
-//! What needs no confirmation is in `unconfirmed`.
+//! Reads that need no confirmation are in `unconfirmed`.
 
 mod admission;
 pub(crate) mod budget;
@@ -40,12 +40,12 @@ use crate::state::versions::{self, Needs, ReadAt};
 use crate::watch;
 use crate::write::inflight::{Settled, Wait};
 
-/// Reads that share a confirmation.
+/// The maximum number of reads that share a confirmation.
 const ROUND_READS_MAX: usize = 4096;
-/// Reads of a group that may wait: for a thread, for what is under way on their keys, for transactions that are prepared.
+/// The maximum number of reads per group that wait for a thread, for in-flight writes or for prepared transactions.
 pub(crate) const WAITING_MAX: usize = 16_384;
 
-/// A read that waits.
+/// A queued read.
 pub(crate) struct ReadJob {
     pub(crate) caller: Caller,
     pub(crate) rules_version: u64,
@@ -74,7 +74,7 @@ impl ReadJob {
     }
 }
 
-/// A question to the state.
+/// The operation that a read performs.
 pub(crate) enum ReadRequest {
     Get(Get),
     List(List),
@@ -85,7 +85,7 @@ pub(crate) enum ReadRequest {
 }
 
 impl ReadRequest {
-    /// The revision as of which it is read, if that isn't the present.
+    /// Returns the revision to read at, or `None` for the current state.
     fn at(&self) -> Option<u64> {
         let at = match self {
             ReadRequest::Get(get) => get.revision,
@@ -114,7 +114,7 @@ impl Reads {
     pub(crate) async fn run(self, mut queue: mpsc::Receiver<ReadJob>) {
         let mut jobs = Vec::new();
         while queue.recv_many(&mut jobs, ROUND_READS_MAX).await > 0 {
-            // Whoever is ready to run now may have a read for this round too.
+            // Yield so that runnable tasks can add their reads to this round.
             tokio::task::yield_now().await;
             while jobs.len() < ROUND_READS_MAX
                 && let Ok(job) = queue.try_recv()
@@ -122,7 +122,7 @@ impl Reads {
                 jobs.push(job);
             }
             self.replica.meters.read_round.record(jobs.len() as f64);
-            // Taken after the reads arrived, so it names at least what was under way then.
+            // Collected after the reads arrived, so the waits cover all writes that were in flight then.
             let mut waits: Vec<Wait> = jobs.iter().map(|job| self.wait_for(&job.what)).collect();
             match self.confirm().await {
                 Ok(()) => {
@@ -130,7 +130,7 @@ impl Reads {
                         jobs.extend(std::iter::from_fn(|| queue.try_recv().ok()));
                         waits.resize_with(jobs.len(), Wait::default);
                     }
-                    // A leader installs no snapshot, so this one is whole and has been opened.
+                    // A leader never installs a snapshot, so this storage is complete and open.
                     let storage = self.replica.group.view().storage();
                     let now = Instant::now();
                     for (mut job, wait) in jobs.drain(..).zip(waits) {
@@ -174,12 +174,12 @@ impl Reads {
             }
             ReadRequest::History(history) => self.replica.inflight.on_key(&history.key),
             ReadRequest::Evaluate(_, set) => self.replica.inflight.on_all(set),
-            // What isn't applied isn't decided; what is replayed was applied in this group before.
+            // An unapplied decision does not count, and replayed changes were already applied in this group.
             ReadRequest::CheckTxn(_) | ReadRequest::Replay(_) => Wait::default(),
         }
     }
 
-    /// The prepared transaction that may still change what is read.
+    /// Returns a prepared transaction that may still change the result of a read.
     fn stopped_by(&self, what: &ReadRequest) -> Option<u64> {
         if planted::is(planted::READ_PASSES_PREPARED) {
             return None;
@@ -213,7 +213,7 @@ impl Reads {
             }
         }
         let Ok(place) = self.waiting.clone().try_acquire_owned() else {
-            return self.fail(job, Failure::Busy("reads that wait".to_owned()));
+            return self.fail(job, Failure::Busy("blocked reads".to_owned()));
         };
         let this = self.clone();
         tokio::spawn(async move {
@@ -240,8 +240,7 @@ impl Reads {
                 let Some(job) = self.admit(job).await else {
                     return;
                 };
-                // The caller is part of the job, so nobody is left without an answer if this is
-                // cancelled by the end of the runtime: then the link ends too.
+                // If runtime shutdown cancels the job, its caller does not hang: the link closes too.
                 let this = self.clone();
                 let serve = move || this.serve(job, storage);
                 run_blocking(self.replica.group.view().engine().as_ref(), serve)
@@ -264,7 +263,7 @@ impl Reads {
                 .is_err()
             {
                 let failure = Failure::Unavailable {
-                    reason: "a transaction over several groups isn't decided yet".to_owned(),
+                    reason: "blocked by an undecided cross-group transaction".to_owned(),
                     unknown: false,
                 };
                 return self.fail(job, failure);
@@ -272,9 +271,9 @@ impl Reads {
         }
     }
 
-    /// Answers, unless a prepared transaction stops the read or it turns out long: then it is given back.
+    /// Serves a read. Returns the job if a prepared transaction blocks it or if it exceeds the inline budget.
     fn serve(&self, mut job: ReadJob, storage: keys::StorageId) -> Option<Stopped> {
-        // Before the locks are looked at and the data is read: what is read is then at or above them.
+        // Load these before checking locks and reading, so that the data is at least as new as they are.
         let position = job
             .what
             .at()
@@ -307,7 +306,7 @@ impl Reads {
             }
             ReadRequest::Replay(replay) => self.replay(replay, rules_version),
         };
-        // After the data was read: what was compacted meanwhile may be missing in it.
+        // Check after reading: a concurrent compaction may have removed some of the data.
         let compacted = self.replica.published.compacted();
         match read {
             Ok(_) if self.replica.group.view().storage() != storage => {
@@ -332,8 +331,8 @@ impl Reads {
         None
     }
 
-    /// Whether the group has the vnodes that it had. To be asked after the data was read: what had left by then may be
-    /// missing in it.
+    /// Whether the group still owns the same vnodes. Call this after reading, because data of vnodes that moved away
+    /// may be missing.
     fn is_unchanged(&self, scope: &Arc<Scope>) -> bool {
         Arc::ptr_eq(scope, &self.replica.published.scope())
     }
@@ -346,7 +345,8 @@ impl Reads {
         job.caller.fail(failure);
     }
 
-    /// The body, and the highest revision in it. `highest`: the revision up to which all was there before.
+    /// Returns the response and the highest revision in it. `highest` is the revision that was applied before the read
+    /// started.
     fn get(
         &self,
         get: &Get,
@@ -375,7 +375,7 @@ impl Reads {
                 beside = read(&get.beside).map_err(engine_failure)?;
             }
             let record = read(&get.key).map_err(engine_failure)?;
-            // What was there before both were read was there when the first was.
+            // A record that predates both lookups already existed at the first one.
             let is_old = |record: &Record| record.mod_revision <= highest;
             if get.beside.is_empty() || record.as_ref().is_none_or(is_old) {
                 found = Some(record);
@@ -383,7 +383,7 @@ impl Reads {
         }
         let mut record = match found {
             Some(record) => record,
-            // Two lookups, which a write may come between.
+            // Use a snapshot, because a write may land between the two lookups.
             None => {
                 let snapshot = view.engine().snapshot();
                 let read = |key: &Bytes| {
@@ -441,7 +441,8 @@ impl Reads {
         Ok((ReplyBody::Changes(Changes { changes, more }), revision))
     }
 
-    /// The changes of keys after a revision. The confirmation has brought all that was applied anywhere.
+    /// Returns the changes of keys after a revision. After the confirmation, this replica has applied everything that
+    /// any replica has.
     fn replay(&self, replay: &Replay, rules_version: u64) -> Result<(ReplyBody, u64), Failure> {
         let scope = self.replica.published.scope();
         let interests = watch::interests(&scope, &replay.interests, rules_version)?;
@@ -459,7 +460,7 @@ impl Reads {
     }
 
     fn txn_status(&self, check: &CheckTxn) -> ReplyBody {
-        // Before the record is looked for: a driver that has ended since has left it there.
+        // Check before looking up the record: a driver that finishes in between has left its record by then.
         let is_driven = self.replica.driven.has(check.attempt);
         let attempt = self.replica.published.prepared().get(check.attempt);
         ReplyBody::TxnStatus(match attempt {
@@ -469,8 +470,8 @@ impl Reads {
                 aborted: false,
             },
             None if is_driven && !planted::is(planted::DRIVER_NOT_ASKED) => TxnStatus::default(),
-            // Either the coordinator was the first to prepare it, so it was here and has gone. Or a driver that has ended
-            // would have decided it.
+            // Either the coordinator prepared first and has since removed the record, or the driver finished without
+            // deciding.
             None => TxnStatus {
                 aborted: true,
                 ..TxnStatus::default()
@@ -481,9 +482,9 @@ impl Reads {
 
 /// A read that has to wait.
 enum Stopped {
-    /// It waits for the prepared transaction of this attempt.
+    /// The read waits for the prepared transaction of this attempt.
     Locked(ReadJob, u64),
-    /// It waits for the scan budget.
+    /// The read waits for the scan budget.
     Long(ReadJob),
 }
 
@@ -491,7 +492,7 @@ pub(crate) fn failure(error: ConfirmError) -> Failure {
     match error {
         ConfirmError::NotLeader { leader } => Failure::NotLeader { leader },
         ConfirmError::NoQuorum => Failure::Unavailable {
-            reason: "the group has no majority".to_owned(),
+            reason: "the group has no quorum".to_owned(),
             unknown: false,
         },
         ConfirmError::Stopped(reason) => Failure::Unavailable {
@@ -501,7 +502,8 @@ pub(crate) fn failure(error: ConfirmError) -> Failure {
     }
 }
 
-/// The answer where the state can't be read. A replica whose state is damaged stops: others have it.
+/// Converts an engine error into a failure. A replica with corrupt state stops, so the request is redirected to the
+/// other replicas.
 pub(crate) fn engine_failure(error: caucus_engine::Error) -> Failure {
     match error.is_corruption() {
         true => Failure::NotLeader { leader: None },

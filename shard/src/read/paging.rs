@@ -1,14 +1,16 @@
-//! Paged listings at a total cost that is linear in the range.
+//! Paged listings whose total cost is linear in the size of the range.
 //!
-//! Every page of etcd's `Range` reports the number of remaining keys. The keys at a revision never change, so the replica
-//! remembers how many lie beyond each page that it served. A page that starts within a remembered one counts only the overlap.
+//! Every page of etcd's `Range` reports the number of remaining keys. The keys at a revision never change, so the
+//! replica caches how many follow each page that it served. A page that starts within a cached page counts only the
+//! overlap.
 //!
 //! ```text
-//!   remembered page   start ├───────────────┤ end     beyond ──▶
+//!   cached page       start ├───────────────┤ end     beyond ──▶
 //!   next request                     start ├─┤ overlap + beyond = count
 //! ```
 //!
-//! The replica also remembers the first key of each vnode, so that a page over many vnodes reads only those that it reaches.
+//! The replica also caches the first key of each vnode, so that a page over many vnodes reads only those that it
+//! reaches.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -19,9 +21,9 @@ use caucus_api::shard::{List, Listed};
 use super::budget::Interrupted;
 use crate::state::range_scan::{FirstKeys, successor};
 
-/// The pages that a replica remembers. A listing needs only its latest one.
+/// The maximum number of cached pages per replica. A listing needs only its latest page.
 const PAGES_MAX: usize = 128;
-/// The listings over several vnodes whose first keys a replica remembers.
+/// The maximum number of multi-vnode listings whose first keys a replica caches.
 const LISTINGS_MAX: usize = 16;
 
 /// The recent pages of one replica.
@@ -31,13 +33,13 @@ pub(crate) struct Pages<S> {
     first_keys: Recent<S, FirstKeys>,
 }
 
-/// Findings, oldest first.
+/// Cached results, oldest first.
 type Recent<S, T> = Mutex<VecDeque<(Page<S>, T)>>;
 
-/// The request that a finding came from.
+/// The request that produced a cached result.
 #[derive(Debug)]
 struct Page<S> {
-    /// The replica's vnodes at the time. A scan that overlapped a change of them may have missed keys.
+    /// The replica's vnodes at the time. A scan that overlapped an ownership change may have missed keys.
     scope: Arc<S>,
     storage: u32,
     revision: u64,
@@ -63,7 +65,7 @@ impl<S> Page<S> {
             scope: scope.clone(),
             storage,
             revision: list.revision,
-            // Copies: these are slices of a much larger frame.
+            // Copy, because these are slices of a much larger frame.
             vnodes: Bytes::copy_from_slice(&list.vnodes),
             range_end: Bytes::copy_from_slice(&list.end),
             start: Bytes::copy_from_slice(&list.start),
@@ -144,7 +146,7 @@ impl<S> Pages<S> {
         Ok(listed)
     }
 
-    /// The count of a page that the listing starts in. The page with the smallest overlap is best.
+    /// Returns the cached count of the page that contains the listing's start and has the smallest overlap.
     fn find_count(&self, state: State<'_, S>, list: &List) -> Option<Count> {
         let counts = lock(&self.counts);
         let matching = counts
@@ -175,7 +177,7 @@ fn remember<S, T>(recent: &Recent<S, T>, found: (Page<S>, T), max: usize) {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no panic under this lock")
+    mutex.lock().expect("the mutex is not poisoned")
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The work of listings, measured in the records that the engine returns.
+//! Tests the cost of listings, measured in records that the engine returns.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -123,7 +123,10 @@ fn paging_reads_each_record_a_bounded_number_of_times() {
             assert_eq!(page.items[0].key, key(start));
         }
         let (read, requested) = (store.take_read(), keys.div_ceil(consumed) * 51);
-        assert!(read <= 2 * keys + 3 * requested, "{read} for {keys} keys");
+        assert!(
+            read <= 2 * keys + 3 * requested,
+            "read {read} records for {keys} keys"
+        );
     }
 }
 
@@ -168,7 +171,7 @@ fn a_count_is_reused_only_for_the_same_state_and_range() {
 }
 
 #[test]
-fn a_long_scan_leaves_the_worker_and_ends_at_its_deadline() {
+fn long_scan_exceeds_the_inline_budget_and_stops_at_its_deadline() {
     for keys in [500, 4000] {
         let (store, list) = (Store::with(keys), counted_page(0, 1));
         let inline = store.list(&list, Budget::inline());

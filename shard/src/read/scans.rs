@@ -6,10 +6,10 @@
 //!  history and replays ──▶ FIFO queue ─▶ pause if busy ─▶ threads
 //! ```
 //!
-//! Each class has its own threads, so a watch that catches up never waits for a listing. A node is *busy* while it serves writes
-//! or point reads. A scan on a busy node is charged twice its duration and a time for each byte of its response, and scans wait
-//! while the charges exceed a burst. The time per byte stands for the work on async workers that follows: links, the router's
-//! merge and the protocol's encoding.
+//! Each class has its own threads, so a watch that catches up never waits for a listing. A node is *busy* while it
+//! serves writes or point reads. A scan on a busy node is charged twice its duration plus a cost per response byte, and
+//! scans wait while the charges exceed a burst allowance. The cost per byte accounts for the later work on async
+//! workers: links, the router's merge and protocol encoding.
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
@@ -26,23 +26,24 @@ use crate::metrics::Meters;
 
 /// A node is busy for this long after a write or a point read.
 const BUSY_WINDOW: Duration = Duration::from_millis(250);
-/// The scans of one class that may wait.
+/// The maximum number of waiting scans per class.
 const WAITING_MAX: u32 = 4096;
-/// A single very long scan is charged at most this, so that the queue behind it survives.
+/// The maximum duration charged for one scan, so that a very long scan does not make the whole queue time out.
 const CHARGE_MAX: Duration = Duration::from_millis(500);
-/// A queued scan gives up at most this long before its deadline, so that the error arrives before the caller's timeout.
+/// A queued scan is rejected up to this long before its deadline, so that the error arrives before the caller's
+/// timeout.
 const MARGIN_MAX: Duration = Duration::from_millis(100);
-/// The long listings whose further pages are recognized.
+/// The maximum number of long listings whose later pages are recognized.
 const PAGED_MAX: usize = 256;
 
-/// Where a read runs.
+/// The scheduling class of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Class {
     /// On an async worker.
     Inline,
     /// On a blocking thread, without pacing.
     Short,
-    /// A listing that has outgrown the inline budget.
+    /// A listing that exceeded the inline budget.
     Listing,
     /// The history of a key, or a replay for a watch.
     History,
@@ -52,7 +53,7 @@ pub(crate) enum Class {
 #[derive(Debug, Clone, Copy)]
 struct Rate {
     bytes_per_second: u32,
-    /// The time between two starts. It keeps scans from starting together before their cost is known.
+    /// The minimum time between two starts. It keeps scans from starting together before their cost is known.
     gap: Duration,
     /// The pause that may accumulate before a scan waits.
     burst: Duration,
@@ -111,7 +112,7 @@ impl Scans {
         self.foreground.note();
     }
 
-    /// Records the highest revision of a replica. A rise shows the writes that a follower applies.
+    /// Records the highest revision of a replica. An increase reveals writes that a follower applies.
     pub(crate) fn note_revision(&self, revision: u64) {
         let highest = &self.foreground.revision;
         if highest.fetch_max(revision, Ordering::Relaxed) < revision {
@@ -155,7 +156,7 @@ impl Scans {
     }
 }
 
-/// The right to run one read. Dropping it charges the read's cost.
+/// A permit to run one read. Dropping it charges the read's cost.
 pub(crate) struct Permit {
     _thread: OwnedSemaphorePermit,
     /// The queue to charge, and the start of the scan.
@@ -214,7 +215,7 @@ struct Queue {
 #[derive(Default)]
 struct Pace {
     last_start: Option<Instant>,
-    /// The end of the pauses that finished scans have earned.
+    /// The end of the pause that finished scans have incurred.
     pause_end: Option<Instant>,
     /// The moving average of the time by which one scan delays the queue.
     delay: Duration,
@@ -243,7 +244,7 @@ impl Queue {
     async fn turn(self: &Arc<Self>) -> Permit {
         let _head = self.head.lock().await;
         let thread = acquire(&self.threads).await;
-        // A scan that ends meanwhile extends the pause.
+        // A scan that finishes during the sleep extends the pause.
         while let Some(start) = self.postponed_to(Instant::now()) {
             sleep_until(start).await;
         }
@@ -256,7 +257,7 @@ impl Queue {
         }
     }
 
-    /// The earliest start of the next scan, unless that is now.
+    /// Returns the earliest start of the next scan, or `None` if it may start now.
     fn postponed_to(&self, now: Instant) -> Option<Instant> {
         if !self.foreground.is_busy(now) {
             return None;
@@ -288,7 +289,7 @@ impl Queue {
 struct Place<'a>(&'a Queue);
 
 impl Place<'_> {
-    /// Also returns the number of scans ahead.
+    /// Joins the queue and returns the number of scans ahead.
     fn take(queue: &Queue) -> (Place<'_>, u32) {
         queue.meters.scans_waiting.increment(1.0);
         (Place(queue), queue.waiting.fetch_add(1, Ordering::Relaxed))
@@ -314,7 +315,7 @@ fn hash(value: impl Hash) -> u64 {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no panic under this lock")
+    mutex.lock().expect("the mutex is not poisoned")
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The scan budget on a paused clock, so all durations are exact.
+//! Tests the scan budget on a paused clock, so that all durations are exact.
 
 use futures::FutureExt as _;
 use futures::future::join_all;
@@ -17,7 +17,7 @@ fn scans() -> Scans {
     Scans::new(&options, &Arc::new(Meters::new()))
 }
 
-/// Reads one page beside a write.
+/// Reads one page concurrently with a write.
 async fn busy_page(scans: &Scans, timeout: Duration) -> Result<(), Failure> {
     let admitted = scans.admit(Class::Listing, Instant::now() + timeout);
     let mut permit = admitted.await?;
@@ -37,7 +37,7 @@ async fn an_idle_node_does_not_pause_scans() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn listings_on_a_busy_node_share_one_rate_in_turn() {
+async fn listings_on_a_busy_node_share_the_rate_limit_fairly() {
     let (scans, start, order) = (scans(), Instant::now(), Mutex::new(Vec::new()));
     let client = async |number: usize| {
         for _ in 0..8 {
@@ -75,7 +75,7 @@ async fn the_pages_of_one_request_fit_into_the_burst() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_listing_that_would_miss_its_deadline_is_rejected_at_once() {
+async fn listing_that_would_miss_its_deadline_is_rejected_immediately() {
     let scans = scans();
     for _ in 0..32 {
         busy_page(&scans, LONG).await.unwrap();

@@ -1,20 +1,20 @@
-//! Reads that no majority has to confirm.
+//! Reads that need no quorum.
 //!
-//! **As of a revision, by any replica.** A replica answers them as soon as its *position* has reached that revision: it has
-//! then applied all that the group will ever change at or below it. This follows from one of two things, and no later
-//! leader can take it back:
+//! **Reads at a revision, on any replica.** A replica serves such a read once its *position* has reached the revision,
+//! which means that it has applied every change the group will ever make at or below that revision. Either of two facts
+//! proves this, and no later leader can invalidate them:
 //!
-//! - The log shows it: entries bring rising revisions, and only the commit of a transaction that stands prepared can be
-//!   lower. That is the resolved revision (protocols.md §7).
-//! - The leader has shown it (`watch::mark`) and named an entry, and this replica has applied that one. What the leader
-//!   saw was asked for before it was asked; whatever comes later, also from the next leader, gets a revision that is
-//!   granted later, so a higher one.
+//! - The log: revisions increase along the log, and only the commit of a prepared transaction can be lower. This is the
+//!   resolved revision (protocols.md §7).
+//! - The leader has resolved the revision (`watch::resolve_up_to`) and named a log entry, and this replica has applied
+//!   that entry. The leader accounted for all revisions requested earlier. Any later write, also under the next leader,
+//!   is granted a higher revision.
 //!
-//! So all replicas that answer at a revision answer the same, at whatever time. Reads of several groups at one revision are
-//! one state of the store, in which a transaction over them is there with all that it wrote or not at all, as it commits
-//! at one revision everywhere.
+//! All replicas therefore return the same result for a revision at any time. Reads of several groups at one revision
+//! form a consistent snapshot, because a cross-group transaction commits at the same revision everywhere.
 //!
-//! **Guesses.** What a transaction would do, as far as its groups' leaders know: no promise, and who goes by it proves it.
+//! **No-op checks.** The leaders of a transaction's groups predict what it would do from their local state. The
+//! prediction is not guaranteed, so the caller must confirm it.
 
 use std::time::Duration;
 
@@ -32,11 +32,11 @@ use crate::txn::TxnCoordinator;
 use crate::watch;
 use crate::write::spared::LOOKED_BYTES_MAX;
 
-/// Between looks at how far the replica is: not each entry that it applies is told of.
+/// The interval for polling the applied index, because not every applied entry triggers a notification.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 impl Reads {
-    /// Answers a guess, or a read of the past: the latter once this replica has all that belongs to it.
+    /// Serves a no-op check, or a read at a revision once this replica has reached that revision.
     pub(crate) fn unconfirmed(&self, mut job: ReadJob, txns: TxnCoordinator) {
         let is_known = job.what.at().is_none_or(|at| self.has_all_to(at));
         if is_known && job.class == Class::Inline {
@@ -46,7 +46,7 @@ impl Reads {
             job = long;
         }
         let Ok(place) = self.waiting.clone().try_acquire_owned() else {
-            return self.fail(job, Failure::Busy("reads that wait".to_owned()));
+            return self.fail(job, Failure::Busy("blocked reads".to_owned()));
         };
         let this = self.clone();
         tokio::spawn(async move {
@@ -57,11 +57,11 @@ impl Reads {
                 return this.fail(job, failure);
             }
             let engine = this.replica.group.view().engine().clone();
-            // A listing that turns out long takes a second turn.
+            // A listing that exceeds the inline budget is admitted a second time.
             while let Some(admitted) = this.admit(job).await {
                 let this = this.clone();
                 let answer = move || this.answer_unconfirmed(admitted);
-                // Nobody is left to be answered if the runtime ends.
+                // No caller remains if the runtime is shutting down.
                 let Ok(Some(long)) = run_blocking(engine.as_ref(), answer).await else {
                     return;
                 };
@@ -70,7 +70,8 @@ impl Reads {
         });
     }
 
-    /// Answers when this replica has all up to a revision; at once if none is named. The answer says how far it is.
+    /// Replies with this replica's resolved revision once it has reached the requested one, or immediately if none is
+    /// requested.
     pub(crate) fn resolve(
         &self,
         asked: Resolve,
@@ -81,7 +82,7 @@ impl Reads {
         let this = self.clone();
         tokio::spawn(async move {
             let reached = this.reach(asked.revision, &txns, deadline).await;
-            // The position first: the entry that is named then covers it.
+            // Load the revision first, so that the log position in the reply covers it.
             let revision = this.replica.published.feed().position();
             let position = Some(this.replica.published.position());
             let body = match reached {
@@ -96,7 +97,7 @@ impl Reads {
         self.replica.published.feed().position() >= revision
     }
 
-    /// Brings this replica to where it has all up to a revision that was granted before.
+    /// Waits until this replica has applied everything up to a revision, which must already be granted.
     async fn reach(
         &self,
         revision: u64,
@@ -114,7 +115,9 @@ impl Reads {
         let ask = RequestBody::Resolve(Resolve { revision });
         let shown = txns.ask(self.replica.group.id(), ask, deadline).await?;
         let Some(shown) = shown.position else {
-            return Err(Failure::Internal("the leader named no entry".to_owned()));
+            return Err(Failure::Internal(
+                "the leader's response has no log position".to_owned(),
+            ));
         };
         self.replica.group.hurry(shown.index);
         let mut position = self.replica.published.feed().watch();
@@ -128,9 +131,9 @@ impl Reads {
         Ok(())
     }
 
-    /// Answers, unless a listing outgrows its inline budget: then the job is given back.
+    /// Serves a read. Returns the job if a listing exceeds the inline budget.
     fn answer_unconfirmed(&self, mut job: ReadJob) -> Option<ReadJob> {
-        // Where what is published belongs to: a snapshot may just be taking the place of the state.
+        // Note which storage the published state belongs to: a snapshot may be replacing it concurrently.
         let storage = self.replica.published.storage();
         let is_here = || {
             self.replica.published.storage() == storage
@@ -161,10 +164,10 @@ impl Reads {
             | ReadRequest::History(_)
             | ReadRequest::CheckTxn(_)
             | ReadRequest::Replay(_) => Err(Failure::Invalid(
-                "only its leader can answer that".to_owned(),
+                "only the leader can serve this request".to_owned(),
             )),
         };
-        // After the data was read: what was compacted or replaced meanwhile may be missing in it.
+        // Check after reading: a concurrent compaction or snapshot may have removed some of the data.
         let revision = self.replica.published.compacted();
         let at = job.what.at();
         match read {
@@ -185,7 +188,7 @@ impl Reads {
     }
 }
 
-/// The findings of a transaction's compares, or whether its operations would change anything.
+/// Evaluates a transaction's compares, or whether its operations would change anything.
 pub(super) fn guess(
     tree: &Txn,
     asked: &Evaluate,
@@ -198,7 +201,7 @@ pub(super) fn guess(
     }
     match txn::would_write(tree, &asked.path, &view) {
         Ok(false) => Ok(ReplyBody::Spared(Unit {})),
-        // What is wrong with it is told by its execution.
+        // Execution reports the problem.
         Ok(true) | Err(Trouble::Problem(_)) => Ok(ReplyBody::Txn(TxnDone::default())),
         Err(Trouble::Engine(error)) => Err(engine_failure(error)),
     }

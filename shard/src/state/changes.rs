@@ -1,18 +1,18 @@
-//! The index of changes: which keys changed at which revision.
+//! The change index: which keys changed at which revision.
 //!
 //! ```text
-//!  CHANGES  first revision ▶ [(revision - first, key)]       one record a log entry
-//!           0              ▶ what this replica has removed
+//!  CHANGES  first revision ▶ [(revision - first, key)]       one record per log entry
+//!           0              ▶ how far this replica has compacted
 //! ```
 //!
-//! Records of history are sorted by key; who wants to know what happened after a revision, whatever the
-//! key, reads here, and then what each change was in the history. Compaction follows it too. An entry's
-//! revisions are one block that no other operation has a revision in, so that records never overlap; only
-//! the commit of a transaction over groups, whose revision is from elsewhere, has one of its own.
+//! History records are sorted by key. To find all changes after a revision, a reader scans this index and then looks up
+//! each change in the history. Compaction follows the index too. The revisions of an entry form an exclusive block, so
+//! records never overlap. The commit of a cross-group transaction, whose revision comes from outside the block, has its
+//! own record.
 //!
-//! What is let go of is removed by each replica on its own, below the compacted revision: its own changes stay, so
-//! that a watch may begin there. Nodes of an earlier release remove them too, and the record under 0 with them;
-//! without that record it is taken that they did.
+//! Each replica independently removes the changes below the compacted revision. The changes of that revision itself are
+//! kept, so that a watch may start there. Earlier releases remove those too, along with the record at revision 0, so a
+//! missing record implies that they are gone.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -39,48 +39,50 @@ pub(crate) struct ChangesRecord {
     pub(crate) changes: Vec<ChangedKey>,
 }
 
-/// One of them.
+/// One changed key.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub(crate) struct ChangedKey {
-    /// From the record's own revision.
+    /// The change's revision, relative to the record's revision.
     #[prost(uint64, tag = "1")]
     pub(crate) offset: u64,
     #[prost(bytes = "bytes", tag = "2")]
     pub(crate) key: Bytes,
-    /// There was a record before, which is in the history under this revision.
+    /// Whether the change replaced a record, which is then in the history under this revision.
     #[prost(bool, tag = "3")]
     pub(crate) replaces: bool,
 }
 
-/// The part of the past that a replica has removed; filed under revision 0, which nothing changes
-/// at.
+/// Records how much history a replica has removed. Stored under revision 0, which no change uses.
 #[derive(Clone, PartialEq, Message)]
 struct RemovedRecord {
-    // 1 is that of a `ChangesRecord`, as which earlier releases read it.
-    /// The highest revision whose changes, or what they replaced, may be gone; 0: none.
+    // Tag 1 is reserved, because earlier releases decode this record as a `ChangesRecord`.
+    /// The highest revision whose changes or replaced records may have been removed; 0 if none.
     #[prost(uint64, tag = "2")]
     through: u64,
 }
 
-/// The highest revision at or below which changes may be gone from the index; 0: all are there.
+/// Returns the highest revision whose changes may be missing from the index, or 0 if the index is complete.
 pub(crate) fn removed_through(reader: &dyn Reader, storage: keys::StorageId) -> Result<u64, Error> {
     if let Some(stored) = reader.get(Space::State, &keys::changes(storage, 0))? {
         let removed = RemovedRecord::decode(stored);
-        return Ok(removed.map_err(|_| corrupt("what was removed"))?.through);
+        return Ok(removed
+            .map_err(|_| corrupt("the compaction marker"))?
+            .through);
     }
-    // Nothing at or below the compacted revision comes after the compaction, so there is nothing between the two.
+    // No change at or below the compacted revision is applied after the compaction, so none lies between the two
+    // values.
     let position = record::position(reader, storage)?;
     Ok(position.compacted.min(position.highest))
 }
 
-/// Notes what has been removed, together with its removal.
+/// Adds the compaction marker to the batch that removes the records.
 pub(crate) fn note_removed(batch: &mut WriteBatch, storage: keys::StorageId, through: u64) {
     let record = RemovedRecord { through };
     let key = keys::changes(storage, 0);
     batch.put(Space::State, key, record.encode_to_vec());
 }
 
-/// Whether it is noted what the replica has removed.
+/// Whether the replica has a compaction marker.
 pub(crate) fn is_removal_noted(
     reader: &dyn Reader,
     storage: keys::StorageId,
@@ -89,8 +91,8 @@ pub(crate) fn is_removal_noted(
     Ok(noted.is_some())
 }
 
-/// Writes the index of what one batch changed. `block`: the batch's own revisions. `has_others`: changes of another group, by
-/// the same transaction, may be there already.
+/// Indexes the changes of one batch. `block` is the batch's own revision range. `has_others` means that the index may
+/// already hold changes that the same transaction made in another group.
 pub(super) fn index(
     txn: &mut Txn,
     block: Range<u64>,
@@ -137,9 +139,10 @@ pub(super) fn index(
     Ok(())
 }
 
-/// Adds changes that happened in another group. One may belong to a record that is there: that of a transaction over both.
+/// Imports changes from another group. A change of a transaction that spanned both groups may belong to an existing
+/// record.
 ///
-/// Consecutive changes of one record share a single read and write of it. Returns the number of records written.
+/// Consecutive changes of one record share a single read and write. Returns the number of records written.
 pub(super) fn import<'a>(
     txn: &mut Txn,
     changes: impl Iterator<Item = &'a MovedChange>,
@@ -168,7 +171,7 @@ struct OpenRecord {
 }
 
 impl OpenRecord {
-    /// The record that spans a revision, or a new one.
+    /// Loads the record that spans a revision, or starts a new one.
     fn read(txn: &Txn, revision: u64) -> Result<OpenRecord, Error> {
         let first = record_start(txn, txn.storage(), revision)?;
         let stored = txn.get(&keys::changes(txn.storage(), first))?;
@@ -221,7 +224,7 @@ impl OpenRecord {
     }
 }
 
-/// Notes that changes of other groups' vnodes have come only from a revision on: that up to which either group was compacted.
+/// Records that imported changes are complete only from `compacted`, the higher compacted revision of the two groups.
 pub(super) fn import_removed(txn: &mut Txn, compacted: u64) -> Result<(), Error> {
     let storage = txn.storage();
     let through = removed_through(txn, storage)?.max(compacted.saturating_sub(1));
@@ -230,7 +233,7 @@ pub(super) fn import_removed(txn: &mut Txn, compacted: u64) -> Result<(), Error>
     Ok(())
 }
 
-/// The beginning of the record that can hold a revision.
+/// Returns the first revision of the record that may hold `revision`.
 pub(crate) fn record_start(
     reader: &dyn Reader,
     storage: keys::StorageId,
@@ -245,33 +248,33 @@ pub(crate) fn record_start(
     }
 }
 
-/// The revision that a record is filed under.
+/// Parses the revision from a record's engine key.
 pub(crate) fn first_revision(storage: keys::StorageId, key: &[u8]) -> Result<u64, Error> {
-    keys::parse_changes(storage, key).ok_or_else(|| corrupt("the key of a record of changes"))
+    keys::parse_changes(storage, key).ok_or_else(|| corrupt("the key of a change index record"))
 }
 
-/// Reads a record.
+/// Decodes a record.
 pub(crate) fn changed(stored: Bytes) -> Result<ChangesRecord, Error> {
-    ChangesRecord::decode(stored).map_err(|_| corrupt("a record of changes"))
+    ChangesRecord::decode(stored).map_err(|_| corrupt("a change index record"))
 }
 
-/// The part of the past that is wanted.
+/// A query for historical changes.
 pub(crate) struct Past<'a> {
     pub(crate) reader: &'a dyn Reader,
     pub(crate) storage: keys::StorageId,
     pub(crate) routing: &'a Routing,
-    /// Whether a key is wanted, and if so, with the record before.
+    /// Returns `None` for a key to skip, and otherwise whether to include the previous record.
     pub(crate) wants: &'a (dyn Fn(&[u8], Vnode) -> Option<bool> + Sync),
-    /// Changes above the start, up to and with the end, all of which are applied.
+    /// The revisions to read, excluding the start and including the end. All must be applied.
     pub(crate) between: Range<u64>,
-    /// Stop after so many bytes...
+    /// The scan stops after this many bytes of events.
     pub(crate) bytes_max: usize,
-    /// ... or so many changes, wanted or not.
+    /// The scan stops after examining this many changes, including skipped ones.
     pub(crate) looked_max: usize,
 }
 
 impl Past<'_> {
-    /// Events in the order of revisions, and the revision up to which none is missing.
+    /// Returns events in revision order, and the revision up to which they are complete.
     pub(crate) fn read(&self) -> Result<(Vec<Event>, u64), Error> {
         let (after, through) = (self.between.start, self.between.end);
         let first = record_start(self.reader, self.storage, after.saturating_add(1))?;
@@ -350,7 +353,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_import_writes_each_record_once_whatever_the_size_of_its_transaction() {
+    fn import_writes_each_record_once_regardless_of_transaction_size() {
         for size in [10, 1000] {
             let mut txn = Txn::new(StateView::new(Arc::new(MemoryEngine::new()), 1));
             let change = |number: u64| MovedChange {

@@ -1,14 +1,16 @@
-//! De-duplication: the memory of a group for request ids, so that each executes at most once.
+//! De-duplication: a group records request ids, so that each request executes at most once.
 //!
-//! The rule (protocols.md §3): nothing is forgotten before everything that could still name it is
-//! refused. An outcome is forgotten when its session said that it is finished, and from then on the
-//! session's sequences below are refused; or when the table is full, and then the *request floor* rises
-//! to the revision of what is forgotten: a request stamped below it is refused, and one stamped at or
-//! above it can't have been executed by then. A session is forgotten when all its stamps lie below the
-//! floor and no entry that is still stored names it: what a replica reads when it starts must be what
-//! another one, which didn't stop, remembers.
+//! The rule (protocols.md §3): an outcome is evicted only when every request that could refer to it is rejected. There
+//! are two cases:
 //!
-//! Pure: changes are returned, and written by whoever asked for them.
+//! - The session reports the request as finished. Its lower sequence numbers are rejected from then on.
+//! - The table is full. The *request floor* then rises to the revision of the evicted outcome. A request stamped below
+//!   the floor is rejected, and one stamped at or above it cannot have executed by then.
+//!
+//! A session is evicted when all its stamps are below the floor and no stored entry refers to it, so that a restarted
+//! replica loads the same table that a running replica has in memory.
+//!
+//! Pure: changes are returned, and the caller writes them.
 
 use std::collections::BTreeMap;
 
@@ -21,31 +23,31 @@ use prost::Message;
 
 use super::record::{DedupItem, DedupRecord, SessionRecord, corrupt};
 
-/// Outcomes that a group remembers at most.
+/// The maximum number of outcomes that a group retains.
 pub(super) const ITEMS_MAX: usize = 100_000;
 
-/// The group's word about an id.
+/// The status of a request id.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Known {
-    /// It was never executed here.
+    /// The request has not been executed in this group.
     Fresh,
-    /// It was, with this outcome.
+    /// The request was executed with this outcome.
     Done(Outcome),
-    /// It may have been; the group doesn't know any more.
+    /// The request may have been executed, but its outcome is no longer retained.
     Expired,
 }
 
-/// Changes of the table besides what was recorded.
+/// The records that were evicted from the table.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Forgotten {
-    /// Entries all of whose items are forgotten.
+    /// Entries whose items are all evicted.
     pub(super) entries: Vec<u64>,
-    /// Sessions that are forgotten.
+    /// Evicted sessions.
     pub(super) sessions: Vec<u64>,
 }
 
 impl Forgotten {
-    /// Removes them.
+    /// Deletes the evicted records from the state.
     pub(super) fn remove(self, txn: &mut Txn) {
         for index in self.entries {
             txn.delete(keys::dedup(txn.storage(), index));
@@ -59,9 +61,9 @@ impl Forgotten {
 #[derive(Debug, Default)]
 pub(super) struct Dedup {
     sessions: HashMap<u64, Session>,
-    /// By log index: items still remembered, and the highest revision among all.
+    /// The number of live items and the highest revision of each entry, by log index.
     entries: BTreeMap<u64, Entry>,
-    /// By the entry that is being applied.
+    /// The items of the entry that is being applied.
     noted: Vec<DedupItem>,
     items: usize,
     items_max: usize,
@@ -72,7 +74,7 @@ pub(super) struct Dedup {
 struct Session {
     record: SessionRecord,
     items: BTreeMap<u64, Item>,
-    /// The entries of `Dedup::entries` that name it, for requests that are forgotten already too.
+    /// The number of references to this session in `Dedup::entries`, including those of evicted requests.
     named: usize,
 }
 
@@ -98,7 +100,7 @@ impl Dedup {
         }
     }
 
-    /// The request floor.
+    /// Returns the request floor.
     pub(super) fn floor(&self) -> u64 {
         self.floor
     }
@@ -115,18 +117,18 @@ impl Dedup {
         }
     }
 
-    /// Nothing is known of requests that are older than this.
+    /// Raises the floor, below which requests are treated as expired.
     pub(super) fn raise_floor(&mut self, floor: u64) {
         self.floor = self.floor.max(floor);
     }
 
-    /// Remembers what the entry at `index` executed.
+    /// Records the requests that the entry at `index` executed.
     pub(super) fn record(&mut self, index: u64, record: &DedupRecord) {
         record.items.iter().for_each(|item| self.note(index, *item));
         self.close(index);
     }
 
-    /// Remembers an id that the entry at `index` has just executed: a retry may have met it in the queue.
+    /// Records a request as soon as the entry at `index` has executed it, because its retry may be in the same batch.
     pub(super) fn note(&mut self, index: u64, item: DedupItem) {
         let kept = Item {
             entry: index,
@@ -138,7 +140,7 @@ impl Dedup {
         self.noted.push(item);
     }
 
-    /// The entry at `index` is through; its record, if it has executed anything.
+    /// Finishes the entry at `index`. Returns its record if it executed any request.
     pub(super) fn close(&mut self, index: u64) -> Option<DedupRecord> {
         let items = std::mem::take(&mut self.noted);
         let entry = Entry {
@@ -154,12 +156,12 @@ impl Dedup {
         Some(DedupRecord { items })
     }
 
-    /// Takes over a session's stored progress.
+    /// Restores a session's stored progress.
     pub(super) fn restore(&mut self, session: u64, record: SessionRecord) {
         self.sessions.entry(session).or_default().record = record;
     }
 
-    /// After all is restored: forgets again what sessions had finished.
+    /// Finishes a restore by evicting the requests that sessions had already finished.
     pub(super) fn restored(&mut self) {
         let all: Vec<_> = self
             .sessions
@@ -171,7 +173,7 @@ impl Dedup {
         }
     }
 
-    /// Notes how far a session has got; gives back its record if that is news.
+    /// Updates a session's progress. Returns its record if it changed.
     pub(super) fn progress(
         &mut self,
         progress: &SessionProgress,
@@ -190,7 +192,7 @@ impl Dedup {
         Some(record)
     }
 
-    /// Forgets the oldest entries while there are too many items; raises the floor over them.
+    /// Evicts the oldest entries while the table is over its limit, and raises the floor past them.
     pub(super) fn limit(&mut self, forgotten: &mut Forgotten) {
         let before = self.floor;
         let items_max = planted::unless(planted::DEDUP_FORGOTTEN_EARLY, self.items_max, 2);
@@ -250,7 +252,7 @@ impl Dedup {
     }
 }
 
-/// Reads what a state remembers.
+/// Loads the table from the state.
 pub(super) fn load(
     state: &StateView,
     floor: u64,
@@ -321,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_finished_id_is_refused_after_it_is_forgotten() {
+    fn finished_id_is_rejected_after_eviction() {
         let mut dedup = Dedup::new(0, 10);
         assert_eq!(dedup.look_up(&id(1, 1, 0)), Known::Fresh);
         dedup.record(5, &entry(&[(1, 1, 10), (1, 2, 11)]));
@@ -336,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_table_raises_the_floor_over_what_it_forgets() {
+    fn full_table_raises_the_floor_past_evicted_entries() {
         let mut dedup = Dedup::new(0, 3);
         dedup.record(1, &entry(&[(1, 1, 10), (2, 1, 11)]));
         dedup.record(2, &entry(&[(1, 2, 12), (1, 3, 13)]));
@@ -346,7 +348,7 @@ mod tests {
         assert_eq!(dedup.floor(), 11);
         assert_eq!(dedup.look_up(&id(1, 1, 9)), Known::Expired);
         assert_eq!(dedup.look_up(&id(1, 1, 10)), Known::Expired);
-        // Stamped at the floor or later: it can't have run before revision 11.
+        // A request stamped at or above the floor cannot have executed before revision 11.
         assert_eq!(dedup.look_up(&id(3, 1, 11)), Known::Fresh);
         assert!(matches!(dedup.look_up(&id(1, 2, 0)), Known::Done(_)));
         assert_eq!(forgotten.sessions, [2], "session 2 has nothing left");

@@ -1,13 +1,13 @@
-//! Reading what is in vnodes that go to another group, in parts of bounded size.
+//! Reads the contents of departing vnodes in parts of bounded size.
 //!
 //! ```text
-//!   first pass   current records, past ones, changes, requests     as of a snapshot
-//!   more passes  what has changed since, by the index of changes
-//!   last pass    the same, sessions and leases                     nothing changes there any more
+//!   first pass    current records, history, changes, requests    from a snapshot
+//!   later passes  changes since the previous pass, from the change index
+//!   last pass     the same, plus sessions and leases             the vnodes are frozen
 //! ```
 //!
-//! All of it is state and not steps, so it does no harm to tell something twice. A pass begins with the changes above the
-//! feed's position at the pass before: whatever is applied later lies above that.
+//! Parts carry state, not operations, so sending an item twice is harmless. A pass starts with the changes above the
+//! feed's position at the previous pass, because everything applied later lies above that position.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
@@ -30,19 +30,19 @@ use super::record::{self, DedupRecord, IdempotentRecord, SessionRecord, corrupt}
 use super::replica_view::Routing;
 use super::values::{self, Stored};
 
-/// A part ends when it has so many bytes.
+/// The target size of a part.
 const PART_BYTES: usize = 256 << 10;
 /// A part holds at most this multiple of `PART_BYTES` in unpacked values, which the rate limit counts.
 const COMPRESSION_MAX: usize = 4;
-/// What an item takes beside its keys and values, about.
+/// The approximate overhead of an item in addition to its keys and values.
 const ITEM_BYTES: usize = 24;
 
-/// A lease: its id, and when it was granted, for an id may be granted again.
+/// A lease id and its grant revision, because an id may be granted again.
 pub(crate) type Granted = (u64, u64);
 
-/// The state at a moment.
+/// The snapshot that a pass reads.
 struct Moment {
-    /// All changes up to here are in it.
+    /// The snapshot contains all changes up to this revision.
     through: u64,
     storage: keys::StorageId,
     snapshot: Arc<dyn Snapshot>,
@@ -50,7 +50,7 @@ struct Moment {
 
 impl Moment {
     fn now(published: &ReplicaView, view: &StateView) -> Moment {
-        // Before the snapshot.
+        // Load the position before taking the snapshot.
         let through = published.feed().position();
         Moment {
             through,
@@ -60,22 +60,22 @@ impl Moment {
     }
 }
 
-/// See the module.
+/// Reads the vnodes of one move, pass by pass.
 pub(crate) struct Departure {
     vnodes: VnodeSet,
     routing: Routing,
-    /// The group that has them, and the one that gets them.
+    /// The source and destination groups.
     groups: (u32, u32),
     moment: Moment,
-    /// Changes up to here were told by an earlier pass; `None`: this is the first.
+    /// The revision up to which earlier passes sent changes; `None` in the first pass.
     after: Option<u64>,
-    /// The next entry whose requests are to be told, and the time of the last name.
+    /// The next log entry whose requests must be sent. `time` is the timestamp of the last idempotency key read.
     entry: u64,
     time: u64,
-    /// Still to be read.
+    /// The engine ranges that remain to be read.
     ranges: VecDeque<Range<Bytes>>,
     changes: VecDeque<(u64, ChangedKey)>,
-    /// The leases that keys are attached to.
+    /// The lease of each key that has one.
     leased: HashMap<Bytes, Granted>,
 }
 
@@ -92,7 +92,7 @@ impl Part {
 }
 
 impl Departure {
-    /// The first pass.
+    /// Starts the first pass.
     pub(crate) fn new(
         vnodes: VnodeSet,
         routing: Routing,
@@ -126,7 +126,8 @@ impl Departure {
         }
     }
 
-    /// The next pass. `false`: changes that it needs are compacted, and all is to be told anew.
+    /// Starts the next pass. Returns `false` if the required changes were compacted, in which case the copy must
+    /// restart.
     pub(crate) fn go_on(
         &mut self,
         is_last: bool,
@@ -157,7 +158,7 @@ impl Departure {
         Ok(true)
     }
 
-    /// The next part; `None`: this pass is over.
+    /// Returns the next part, or `None` at the end of the pass.
     pub(crate) fn read(&mut self) -> Result<Option<Content>, Error> {
         let mut part = Part::default();
         self.read_changes(&mut part)?;
@@ -183,7 +184,7 @@ impl Departure {
         Ok((part.bytes > 0).then_some(part.content))
     }
 
-    /// What the other group is to know when it has all.
+    /// Returns the final part, which marks the copy as complete.
     pub(crate) fn end(&self) -> Result<Content, Error> {
         let position = record::position(&*self.moment.snapshot, self.moment.storage)?;
         Ok(Content {
@@ -194,7 +195,7 @@ impl Departure {
         })
     }
 
-    /// The leases that keys there are attached to, and that are at home in other vnodes.
+    /// Returns the leases that have keys in the moving vnodes but are homed in other vnodes.
     pub(crate) fn leases(&self) -> BTreeSet<Granted> {
         let home = |id| self.routing.ring.lease_vnode(id);
         let is_elsewhere = |(id, _): &Granted| !self.vnodes.contains(home(*id));
@@ -212,7 +213,7 @@ impl Departure {
 
     fn change(&mut self, part: &mut Part, revision: u64, change: ChangedKey) -> Result<(), Error> {
         let ChangedKey { key, replaces, .. } = change;
-        // The first pass has read the records themselves.
+        // The first pass reads the records directly.
         if self.after.is_some() {
             let storage = self.moment.storage;
             let vnode = self.routing.vnode(&key);
@@ -273,7 +274,7 @@ impl Departure {
         Ok(())
     }
 
-    /// A record's separately stored value; empty for an inline record.
+    /// Returns a record's separately stored value; empty for an inline record.
     fn packed_value(&self, part: &mut Part, key: &[u8], stored: &Stored) -> Result<Bytes, Error> {
         let packed = stored.packed(&*self.moment.snapshot, self.moment.storage, key)?;
         if let Some(packed) = &packed {
@@ -293,7 +294,7 @@ impl Departure {
             state_kind::HISTORY => {
                 let named = keys::parse_history(storage, key);
                 let (vnode, named, until) =
-                    named.ok_or_else(|| corrupt("the key of a past record"))?;
+                    named.ok_or_else(|| corrupt("the key of a history record"))?;
                 self.past(part, (Vnode(vnode), named.into(), until), value)
             }
             state_kind::CHANGES => self.note_changes(key, value),
@@ -339,7 +340,8 @@ impl Departure {
 
     fn name(&mut self, part: &mut Part, key: &[u8], value: Bytes) -> Result<(), Error> {
         let place = keys::parse_idempotent(self.moment.storage, key);
-        let (time, session, sequence) = place.ok_or_else(|| corrupt("the key of a name"))?;
+        let (time, session, sequence) =
+            place.ok_or_else(|| corrupt("the key of an idempotency record"))?;
         self.time = time;
         let record = IdempotentRecord::decode(value).map_err(|_| corrupt("a name"))?;
         if self.is_moving(record.vnode) {
@@ -359,7 +361,7 @@ impl Departure {
         u16::try_from(vnode).is_ok_and(|vnode| self.vnodes.contains(Vnode(vnode)))
     }
 
-    /// A lease whose home goes: keys of it that stay are in another group from then on.
+    /// Adds a lease whose home is moving. Its keys that stay behind are then in a group other than its home.
     fn lease(&mut self, part: &mut Part, key: &[u8], value: Bytes) -> Result<(), Error> {
         let (own, to) = self.groups;
         let id = keys::parse_lease(self.moment.storage, key);

@@ -1,9 +1,8 @@
-//! Directories that transactions read whole, again and again: the queue of a lock, say.
+//! A cache of directories that transactions repeatedly read in full, such as the queue of a lock.
 //!
-//! Each key of a queue is another one, so the engine finds those that are there behind all that were deleted since its last
-//! compaction, thousands for a busy lock. Of a small directory that was read once all is remembered, and kept as it is.
-//! Derived from the engine: what it says is never different, so that it makes no difference to the state what a replica
-//! happens to remember.
+//! Every queue entry has a new key, so an engine scan must skip all tombstones since the engine's last compaction:
+//! thousands for a busy lock. A small directory is therefore cached when first read, and kept up to date. The cache
+//! always agrees with the engine, so its contents do not affect the replicated state.
 
 use std::collections::BTreeMap;
 
@@ -14,32 +13,32 @@ use foldhash::HashMap;
 
 use super::{record, values};
 
-/// Directories of one of two generations; when the younger is full, the older one goes.
+/// The number of directories in each of two generations. When the young generation is full, the old one is evicted.
 const GENERATION_MAX: usize = 512;
 /// A directory with more keys is read from the engine.
 const KEYS_MAX: usize = 32;
-/// The same for the bytes of its records.
+/// A directory with more bytes of records is read from the engine.
 const BYTES_MAX: usize = 4 << 10;
 
-/// All keys of a directory and what is below it.
+/// All keys in a directory and its subdirectories.
 type Directory = BTreeMap<Bytes, Record>;
 type Generation = HashMap<Box<[u8]>, Directory>;
 
-/// See the module.
+/// The directory cache of one replica.
 #[derive(Default)]
 pub(super) struct Directories {
     young: Generation,
     old: Generation,
 }
 
-/// The directory that a span is, if it is just one.
+/// Returns the directory name if a span covers exactly one directory.
 pub(super) fn directory(span: &Span) -> Option<&Bytes> {
     let is_one = span.range && span.start.ends_with(b"/");
     (is_one && prefix_end(&span.start).is_some_and(|end| end == span.end)).then_some(&span.start)
 }
 
 impl Directories {
-    /// What is in a directory, if that is remembered.
+    /// Returns the contents of a directory, if cached.
     pub(super) fn get(&mut self, name: &[u8]) -> Option<&Directory> {
         if let Some((name, known)) = self.old.remove_entry(name) {
             self.insert(name, known);
@@ -47,12 +46,12 @@ impl Directories {
         self.young.get(name)
     }
 
-    /// Remembers a directory with all that is in it, unless that is much.
+    /// Caches the complete contents of a directory, unless it is too large.
     pub(super) fn keep(&mut self, name: &[u8], found: &Directory) {
         if !is_small(found) {
             return;
         }
-        // Copies: what they were read from is larger and would be held with them.
+        // Copy, because the slices would pin the larger buffers that they were read from.
         let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
         let records = found.iter().map(|(key, record)| {
             let record = Record {
@@ -71,7 +70,7 @@ impl Directories {
         self.young.insert(name, known);
     }
 
-    /// A key has this record from now on, as the engine has it; `None`: it is deleted, `Some(None)`: it isn't known.
+    /// Updates a key with its stored record. `None` means deleted, and `Some(None)` means that the record is unknown.
     pub(super) fn set(&mut self, key: &[u8], stored: Option<Option<&Bytes>>) {
         if self.young.is_empty() && self.old.is_empty() {
             return;
@@ -132,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_whole_directory_is_one() {
+    fn only_an_exact_prefix_range_is_a_directory() {
         let span = |start: &'static [u8], end: &'static [u8], range| Span {
             start: Bytes::from_static(start),
             end: Bytes::from_static(end),
@@ -152,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn it_follows_all_changes_also_below() {
+    fn cache_tracks_changes_including_subdirectories() {
         let mut all = Directories::default();
         all.keep(b"a/", &Directory::new());
         all.keep(b"a/b/", &Directory::new());
@@ -164,13 +163,21 @@ mod tests {
         all.set(b"a/b/c", None);
         assert_eq!(names(all.get(b"a/")), Some(vec![&b"a/d"[..]]));
         assert_eq!(names(all.get(b"a/b/")), Some(Vec::new()));
-        assert_eq!(names(all.get(b"c/")), None, "nobody has read it");
+        assert_eq!(
+            names(all.get(b"c/")),
+            None,
+            "the directory was never cached"
+        );
         all.set(b"a/e", Some(None));
-        assert_eq!(names(all.get(b"a/")), None, "it isn't known any more");
+        assert_eq!(
+            names(all.get(b"a/")),
+            None,
+            "the directory must be invalidated"
+        );
     }
 
     #[test]
-    fn large_ones_and_old_ones_are_forgotten() {
+    fn large_and_old_directories_are_evicted() {
         let mut all = Directories::default();
         all.keep(b"a/", &Directory::new());
         for number in 0..=KEYS_MAX {

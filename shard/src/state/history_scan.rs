@@ -1,9 +1,9 @@
-//! The records of a range that were valid at a revision and have been replaced or deleted since.
+//! Finds the records of a range that were live at a revision and have since been replaced or deleted.
 //!
-//! There are two ways to find them. A walk through HISTORY costs as much as the range's retained history. The index of changes
-//! names them at a cost of the group's writes since the revision. Neither cost is known in advance, so the scan advances both in
-//! step and continues with the index if that finishes first. The total is proportional to the smaller cost: a listing at a recent
-//! revision does not depend on the keys that were deleted before it.
+//! There are two ways to find them. A walk through HISTORY costs as much as the range's retained history. A search of
+//! the change index costs as much as the group's writes since the revision. Neither cost is known in advance, so the
+//! scan advances both in lockstep and switches to the index if that finishes first. The total is proportional to the
+//! smaller cost, so a listing at a recent revision is not slowed by keys that were deleted earlier.
 
 use std::collections::BTreeSet;
 
@@ -18,14 +18,14 @@ use super::record::corrupt;
 use super::values::Stored;
 use super::versions::ReadAt;
 
-/// Steps of the walk that cost less than opening the index.
+/// The number of walk steps that cost less than opening the index.
 const FREE_STEPS: usize = 32;
-/// Changes that take about as long to read as one step of the walk.
+/// The number of changes that take about as long to read as one walk step.
 const CHANGES_PER_STEP: usize = 4;
-/// The index is abandoned if it names more bytes of keys than this.
+/// The index search is abandoned if it yields more bytes of keys than this.
 const KEY_BYTES_MAX: usize = 8 << 20;
 
-/// See the module.
+/// A scan of the history of one range at one revision.
 pub(super) struct HistoryScan<'a> {
     range: KeyRange<'a>,
     revision: u64,
@@ -34,7 +34,7 @@ pub(super) struct HistoryScan<'a> {
     index: Index<'a>,
 }
 
-/// The state of the search in the index of changes.
+/// The state of the search in the change index.
 enum Index<'a> {
     Unopened,
     Reading(Search<'a>),
@@ -51,7 +51,7 @@ struct Search<'a> {
 }
 
 impl<'a> HistoryScan<'a> {
-    /// `None` if the range needs no history.
+    /// Opens a scan. Returns `None` if the range needs no history.
     pub(super) fn open(range: KeyRange<'a>) -> Result<Option<HistoryScan<'a>>, Error> {
         let ReadAt::Revision(revision) = range.when else {
             return Ok(None);
@@ -71,7 +71,7 @@ impl<'a> HistoryScan<'a> {
         }))
     }
 
-    /// Reads a part of the range in one vnode. An empty end is open.
+    /// Reads a part of the range in one vnode. An empty end means unbounded.
     pub(super) fn read(
         &mut self,
         vnode: Vnode,
@@ -86,7 +86,8 @@ impl<'a> HistoryScan<'a> {
         self.look_up(vnode, keys, portion)
     }
 
-    /// Takes each key's first record that ends above the revision, if it had begun by then. `None` if the index wins.
+    /// Takes each key's first record that ends above the revision, if it existed at that revision. Returns `None` if
+    /// the index search finishes first.
     fn walk(
         &mut self,
         vnode: Vnode,
@@ -104,9 +105,9 @@ impl<'a> HistoryScan<'a> {
                 return Ok(None);
             }
             let parsed = keys::parse_history(storage, &at);
-            let (_, key, ended) = parsed.ok_or_else(|| corrupt("the key of a past record"))?;
+            let (_, key, ended) = parsed.ok_or_else(|| corrupt("the key of a history record"))?;
             if ended <= self.revision {
-                // A seek costs several steps, so it pays only for a key with several old records.
+                // A seek costs several steps, so it pays off only for a key with several old records.
                 if skipped.as_ref() == Some(&key) {
                     self.seek_version(vnode, &key);
                 }
@@ -122,7 +123,7 @@ impl<'a> HistoryScan<'a> {
         Ok(Some(found))
     }
 
-    /// Reads the keys that the index has named.
+    /// Reads the keys that the index search found.
     fn look_up(
         &mut self,
         vnode: Vnode,
@@ -156,7 +157,8 @@ impl<'a> HistoryScan<'a> {
         self.cursor.seek(at);
     }
 
-    /// Adds a record that ended above the revision, unless it also began above it. `false` if the portion is exhausted.
+    /// Adds a record that ended above the revision, unless it also began above it. Returns `false` if the portion is
+    /// exhausted.
     fn add(
         &self,
         found: &mut Found,
@@ -177,7 +179,7 @@ impl<'a> HistoryScan<'a> {
         Ok(has_room)
     }
 
-    /// Reads as many changes as the walk has paid for; `true` if the index has been read to its end.
+    /// Reads changes in proportion to the walk's progress. Returns `true` at the end of the index.
     fn advance_index(&mut self) -> Result<bool, Error> {
         if matches!(self.index, Index::Unopened) {
             self.index = self.open_index()?;
@@ -197,7 +199,7 @@ impl<'a> HistoryScan<'a> {
                 let is_later = first.saturating_add(change.offset) > self.revision;
                 let is_inside = key >= self.range.start && is_before(key, self.range.end);
                 if change.replaces && is_later && is_inside {
-                    // A copy: the key is a slice of a larger buffer.
+                    // Copy, because the key is a slice of a larger buffer.
                     let named = (routing.vnode(key), Bytes::copy_from_slice(key));
                     search.key_bytes += usize::from(search.keys.insert(named)) * key.len();
                 }
@@ -230,7 +232,7 @@ impl<'a> HistoryScan<'a> {
     }
 }
 
-/// The engine key at which a range ends in a vnode's history; an empty `end` is open.
+/// Returns the engine key at which a range ends in a vnode's history. An empty `end` means unbounded.
 fn history_end(storage: keys::StorageId, vnode: Vnode, end: &[u8]) -> Bytes {
     match end.is_empty() {
         true => keys::vnode_range(storage, state_kind::HISTORY, vnode.0).end,

@@ -1,10 +1,9 @@
-//! Idempotency keys: the names that clients gave to requests, remembered for a window of time.
+//! Client-supplied idempotency keys, retained for a time window.
 //!
-//! Unlike the ids of routers, nobody says when such a name is finished, so it is kept until the leader
-//! that proposes an entry says in it that names before a moment are forgotten. Time is in the log
-//! (`write/idempotency_clock.rs`), so every replica forgets at the same entry. The names of a group are limited where
-//! they come in, by the leader: a full table refuses new ones and forgets none early, because a name that is forgotten
-//! within its window would be executed twice.
+//! Unlike a router's request id, an idempotency key is never reported as finished. It is retained until a log entry
+//! expires all keys before some time. Time comes from the log (`write/idempotency_clock.rs`), so every replica expires
+//! a key at the same entry. The leader enforces the size limit on admission: a full table rejects new keys and evicts
+//! none early, because evicting a key within its window would let a retry execute twice.
 //!
 //! ```text
 //!  IDEMPOTENT  time | session | sequence  ▶  home vnode, fingerprint, outcome
@@ -23,20 +22,20 @@ use crate::write::idempotency_clock::IdempotencyKeys;
 
 use super::record::{IdempotentRecord, corrupt};
 
-/// The group's word about a name.
+/// The status of an idempotency key.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Name {
-    /// Nothing, or not any more.
+    /// The key is unknown or has expired.
     Fresh,
-    /// It was executed with the same body, with this outcome.
+    /// A request with this key and the same body was executed, with this outcome.
     Done(Outcome),
-    /// It was executed with another body.
+    /// A request with this key and a different body was executed.
     Clash,
 }
 
 type Id = (u64, u64);
 
-/// The table.
+/// The idempotency keys of one group.
 #[derive(Debug, Default)]
 pub(super) struct IdempotencyTable {
     names: HashMap<Id, Kept>,
@@ -50,7 +49,7 @@ struct Kept {
 }
 
 impl IdempotencyTable {
-    /// Reads the table from the state.
+    /// Loads the table from the state.
     pub(super) fn load(state: &StateView) -> Result<IdempotencyTable, Error> {
         let mut table = IdempotencyTable::default();
         if planted::is(planted::NAMES_FORGOTTEN_ON_RESTART) {
@@ -60,7 +59,8 @@ impl IdempotencyTable {
         let mut scan = state.scan(&range)?;
         while let Some((key, value)) = scan.next()? {
             let place = keys::parse_idempotent(state.storage(), &key);
-            let (time, session, sequence) = place.ok_or_else(|| corrupt("the key of a name"))?;
+            let (time, session, sequence) =
+                place.ok_or_else(|| corrupt("the key of an idempotency record"))?;
             let record = IdempotentRecord::decode(value).map_err(|_| corrupt("a name"))?;
             table.insert(
                 time,
@@ -72,7 +72,7 @@ impl IdempotencyTable {
         Ok(table)
     }
 
-    /// The names that are kept.
+    /// Returns the count and time range of the retained keys.
     pub(super) fn names(&self) -> IdempotencyKeys {
         let time = |place: Option<&(u64, Id)>| place.map_or(0, |(time, _)| *time);
         IdempotencyKeys {
@@ -90,7 +90,7 @@ impl IdempotencyTable {
         }
     }
 
-    /// Keeps a name that was executed.
+    /// Records the key of an executed request.
     pub(super) fn record(
         &mut self,
         txn: &mut Txn,
@@ -109,7 +109,7 @@ impl IdempotencyTable {
         self.insert(time, (id.session, id.sequence), fingerprint, outcome);
     }
 
-    /// Keeps a name that was executed in another group.
+    /// Records the key of a request that another group executed.
     pub(super) fn import(
         &mut self,
         txn: &mut Txn,
@@ -128,7 +128,7 @@ impl IdempotencyTable {
         }
     }
 
-    /// Forgets all names of before a moment.
+    /// Expires all keys older than `before`.
     pub(super) fn forget(&mut self, txn: &mut Txn, before: u64) {
         while let Some(oldest) = self.by_time.first().copied()
             && oldest.0 < before

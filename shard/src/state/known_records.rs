@@ -1,16 +1,17 @@
-//! Records that were read last, for those who read them again.
+//! A read cache of recently read records.
 //!
-//! To find a record in the engine costs more than all else that its leader does for a read. What is remembered here is at any
-//! time what the engine has:
+//! An engine lookup costs more than everything else that the leader does for a read. The cache always agrees with the
+//! engine:
 //!
 //! ```text
-//!   reader           takes the key's place ─▶ nothing is on its way? ─▶ reads the engine ─▶ fills the place, if it is still there
-//!   state machine    something is on its way ─▶ removes the keys that change, and places ─▶ engine ─▶ puts in what
-//!                    follows those that it has removed ─▶ nothing is on its way
+//!   reader          inserts a placeholder ─▶ no write in progress? ─▶ reads the engine ─▶ fills the placeholder if still present
+//!   state machine   sets "write in progress" ─▶ removes changed keys and placeholders ─▶ writes the engine ─▶ inserts the new
+//!                   records of the removed keys ─▶ clears "write in progress"
 //! ```
 //!
-//! A place that is taken before a change is removed with its key, and one that is taken later isn't filled. So nobody reads
-//! here what was there before a change that somebody else has read in the engine (protocols.md §5).
+//! A placeholder inserted before a write is removed with its key, and one inserted during the write is not filled. No
+//! reader therefore gets an old record from the cache after another reader has seen the new one in the engine
+//! (protocols.md §5).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -28,20 +29,20 @@ use super::record;
 use super::values::Stored;
 use crate::watch::Change;
 
-/// Bytes of the records that one replica remembers.
+/// The cache capacity of one replica, in bytes.
 const BYTES_MAX: u64 = 2 << 20;
-/// A larger record is read from the engine again.
+/// Larger records are not cached.
 const RECORD_BYTES_MAX: usize = 4 << 10;
-/// The memory of an entry beside its key and value.
+/// The memory overhead of an entry in addition to its key and value.
 const ENTRY_BYTES: usize = 256;
 
-/// `None`: there is no such key.
+/// A cached lookup; `None` if the key does not exist.
 type Known = Option<Record>;
 
 #[derive(Debug)]
 struct Entry {
     record: Known,
-    /// Somebody has read it. Only then its successor takes its place: a key that is only written leaves.
+    /// Whether the entry has been read. Only then does a write replace it; a key that is only written is evicted.
     is_used: AtomicBool,
 }
 
@@ -52,7 +53,7 @@ impl Entry {
     }
 }
 
-/// The records that follow known ones, encoded, while they are on their way into the engine.
+/// The encoded new records of cached keys, held while they are written to the engine.
 #[derive(Debug, Default)]
 pub(super) struct Successors(Vec<(Vec<u8>, Option<Bytes>)>);
 
@@ -73,15 +74,15 @@ fn size(known: &Known) -> usize {
     sizes.unwrap_or(0)
 }
 
-/// The records of one replica. See the module.
+/// The read cache of one replica.
 #[derive(Debug)]
 pub(crate) struct KnownRecords {
     records: Cache<Vec<u8>, Arc<Entry>, Weight, FixedState>,
-    /// Somebody has read: replicas that nobody reads from needn't look for what changes.
+    /// Whether the cache has ever been read. Replicas without readers skip invalidation.
     is_read: AtomicBool,
-    /// Changes are on their way into the engine.
+    /// Whether an engine write is in progress.
     changes: AtomicBool,
-    /// The state that they are of.
+    /// The storage that the cached records belong to.
     storage: AtomicU32,
 }
 
@@ -99,14 +100,15 @@ impl Default for KnownRecords {
 }
 
 impl KnownRecords {
-    /// The current record of a key; `read` finds it in the engine. Only a record that `read` returns whole is remembered.
+    /// Returns the current record of a key, calling `read` on a miss. Only a record that `read` returns with its value
+    /// is cached.
     pub(crate) fn get(
         &self,
         storage: keys::StorageId,
         key: &[u8],
         read: impl FnOnce() -> Result<Option<Stored>, Error>,
     ) -> Result<Option<Stored>, Error> {
-        // Before the place is taken: see `begin`.
+        // Set before inserting the placeholder; see `begin`.
         if !self.is_read.load(Ordering::Acquire) {
             self.is_read.store(true, Ordering::SeqCst);
         }
@@ -116,7 +118,7 @@ impl KnownRecords {
                 return Ok(known.record.clone().map(Stored::from));
             }
             GuardResult::Guard(place) => place,
-            // Somebody else is reading it.
+            // Another reader is loading this key.
             GuardResult::Timeout => return read(),
         };
         let is_still =
@@ -125,21 +127,22 @@ impl KnownRecords {
         if is_still && !found.as_ref().is_some_and(Stored::is_separate) {
             let known = found.as_ref().map(|found| found.record.clone());
             if size(&known) <= RECORD_BYTES_MAX {
-                // It has changed meanwhile if its place has gone.
+                // The insert fails if a concurrent write has removed the placeholder.
                 _ = place.insert(Entry::new(known, true));
             }
         }
         Ok(found)
     }
 
-    /// Records are about to change in the engine, in this order. What follows those that were known is for [`end`](Self::end).
+    /// Invalidates the keys that are about to change, given in log order. Pass the result to [`end`](Self::end).
     pub(super) fn begin(&self, changes: &[Change]) -> Successors {
         self.changes.store(true, Ordering::SeqCst);
-        // Who reads first after this finds that something changes.
+        // A first reader that arrives after this check sees the write in progress.
         if !self.is_read.load(Ordering::SeqCst) || planted::is(planted::KNOWN_RECORD_KEPT) {
             return Successors::default();
         }
-        // The last change of a key comes first, and those before it find nothing: nothing is filled in any more.
+        // The last change of a key is visited first. Earlier ones find no entry, because no placeholder is filled
+        // during a write.
         let known = changes.iter().rev().filter_map(|change| {
             let (key, known) = self.records.remove(&change.key[..])?;
             known
@@ -150,7 +153,7 @@ impl KnownRecords {
         Successors(known.collect())
     }
 
-    /// The engine has what was about to change.
+    /// Finishes an engine write and caches the new records.
     pub(super) fn end(&self, successors: Successors) {
         for (key, stored) in successors.0 {
             if let Ok(record) = stored.map(record::decode).transpose()
@@ -162,7 +165,7 @@ impl KnownRecords {
         self.changes.store(false, Ordering::SeqCst);
     }
 
-    /// The keys of the group are others now, or the state is.
+    /// Clears the cache after the group's vnodes or its storage have changed.
     pub(super) fn begin_anew(&self, storage: keys::StorageId) {
         self.storage.store(storage, Ordering::SeqCst);
         self.records.clear();
@@ -181,7 +184,7 @@ mod tests {
         })
     }
 
-    /// What a reader gets when the engine has `stored`.
+    /// Returns the result of a read when the engine holds `stored`.
     fn get(known: &KnownRecords, stored: &Known) -> Known {
         read(known, 0, b"k", || stored.clone())
     }
@@ -208,21 +211,25 @@ mod tests {
         let known = KnownRecords::default();
         let (old, new) = (record(1, 1), record(2, 1));
         assert_eq!(get(&known, &old), old);
-        assert_eq!(get(&known, &new), old, "the engine isn't asked again");
+        assert_eq!(get(&known, &new), old, "the second read must hit the cache");
         let successors = known.begin(&[change(&None)]);
         assert_eq!(
             get(&known, &old),
             old,
-            "from the engine, which has it still"
+            "the read must reach the engine, which still has the old record"
         );
-        assert_eq!(get(&known, &new), new, "and that isn't kept");
+        assert_eq!(
+            get(&known, &new),
+            new,
+            "a read during a write must not be cached"
+        );
         known.end(successors);
         assert_eq!(get(&known, &None), None);
-        assert_eq!(get(&known, &new), None, "a key that isn't there is one too");
+        assert_eq!(get(&known, &new), None, "a missing key must be cached too");
     }
 
     #[test]
-    fn what_changes_while_it_is_read_is_not_kept() {
+    fn record_that_changes_during_a_read_is_not_cached() {
         let known = KnownRecords::default();
         let (old, new) = (record(1, 1), record(2, 1));
         let read = read(&known, 0, b"k", || {
@@ -234,12 +241,16 @@ mod tests {
     }
 
     #[test]
-    fn another_state_has_other_records() {
+    fn new_storage_invalidates_the_cache() {
         let known = KnownRecords::default();
         let (old, new) = (record(1, 1), record(2, 1));
         assert_eq!(get(&known, &old), old);
         known.begin_anew(7);
-        assert_eq!(get(&known, &old), old, "by a reader of the state before");
+        assert_eq!(
+            get(&known, &old),
+            old,
+            "a reader of the previous storage must bypass the cache"
+        );
         assert_eq!(get(&known, &new), new);
         let read = |stored: &Known| read(&known, 7, b"k", || stored.clone());
         assert_eq!(read(&new), new);
@@ -247,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn large_records_and_too_many_are_not_kept() {
+    fn record_size_and_cache_size_are_bounded() {
         let known = KnownRecords::default();
         let (old, new) = (record(1, RECORD_BYTES_MAX + 1), record(2, 1));
         assert_eq!(get(&known, &old), old);
@@ -263,14 +274,18 @@ mod tests {
     }
 
     #[test]
-    fn the_last_successor_of_what_was_read_is_known() {
+    fn last_write_replaces_an_entry_that_was_read() {
         let known = KnownRecords::default();
         let [first, second, third, other] = [1, 2, 3, 9].map(|revision| record(revision, 1));
         assert_eq!(get(&known, &first), first);
         known.end(known.begin(&[change(&second), change(&third)]));
-        assert_eq!(get(&known, &other), third, "the engine isn't asked");
+        assert_eq!(get(&known, &other), third, "the read must hit the cache");
         known.end(known.begin(&[change(&first)]));
         known.end(known.begin(&[change(&second)]));
-        assert_eq!(get(&known, &other), other, "nobody had read in between");
+        assert_eq!(
+            get(&known, &other),
+            other,
+            "an entry that was not read between writes must be evicted"
+        );
     }
 }

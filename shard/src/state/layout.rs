@@ -1,8 +1,9 @@
 //! Online format migration: the conversion of a group to separately stored values (format level 7).
 //!
-//! The first `Convert` command switches all later writes to the new layout. Each command also converts the inline records up to
-//! a key that the leader has chosen, first in CURRENT and then in HISTORY. The position is part of the state and is written in
-//! the same batch, so a crash, a snapshot or a new leader continues there. Readers understand both layouts at all times.
+//! The first `Convert` command switches all later writes to the new layout. Each command also converts the inline
+//! records up to a key that the leader has chosen, first in CURRENT and then in HISTORY. The position is part of the
+//! state and is written in the same batch, so the conversion resumes there after a crash, a snapshot or a leader
+//! change. Readers understand both layouts at all times.
 
 use std::ops::Range;
 
@@ -31,14 +32,16 @@ struct LayoutRecord {
     next: Bytes,
 }
 
-/// The position of a group's conversion; `None` before its start.
+/// Returns the position of a group's conversion, or `None` before its start.
 fn position(reader: &dyn Reader, storage: keys::StorageId) -> Result<Option<Bytes>, Error> {
     let stored = reader.get(Space::State, &keys::meta(storage, META_LAYOUT))?;
     let record = stored.map(LayoutRecord::decode).transpose();
-    Ok(record.map_err(|_| corrupt("the layout"))?.map(|r| r.next))
+    Ok(record
+        .map_err(|_| corrupt("the layout record"))?
+        .map(|r| r.next))
 }
 
-/// The engine keys that remain to be converted. The range is empty when the conversion is complete.
+/// Returns the engine keys that remain to be converted. The range is empty when the conversion is complete.
 pub(crate) fn unconverted(
     reader: &dyn Reader,
     storage: keys::StorageId,
@@ -54,7 +57,7 @@ fn engine_key(storage: keys::StorageId, position: &[u8]) -> Bytes {
         .into()
 }
 
-/// The next step of the conversion, which covers about `bytes_max`; `None` if the conversion is complete.
+/// Returns the next step of the conversion, which covers about `bytes_max`, or `None` if the conversion is complete.
 pub(crate) fn next_step(
     reader: &dyn Reader,
     storage: keys::StorageId,
@@ -108,7 +111,7 @@ impl GroupState {
             }
             let parsed = keys::parse_history(storage, &at);
             let (vnode, key, until) = parsed.ok_or_else(|| corrupt("the key of a record"))?;
-            // Each replica removes older history by itself, possibly at this moment.
+            // Each replica compacts older history independently, possibly right now.
             if until >= self.compacted {
                 txn.frees(inline.len() as u64);
                 let mut effects = self.effects(txn);

@@ -1,18 +1,18 @@
-//! Leases as a group knows them: those that are at home here, and those of other groups that keys here
-//! may be attached to (protocols.md §8).
+//! The lease state of a group: leases homed here, and leases of other groups that local keys may be attached to
+//! (protocols.md §8).
 //!
 //! ```text
-//!  home     GRANT ─▶ lives ─▶ DROP                        its keys are all here: one entry ends it
+//!  home     GRANT ─▶ alive ─▶ DROP                        all keys are local: one entry ends the lease
 //!                      │ REGISTER ◀─────────┐
-//!                      └─▶ BEGIN ─▶ … ─▶ END │             keys elsewhere: first no more are attached,
-//!  elsewhere                  OPEN ─▶ attach, … ─▶ CLOSE   then one transaction removes them all
+//!                      └─▶ BEGIN ─▶ … ─▶ END │             keys in other groups: first stop attaches,
+//!  elsewhere                  OPEN ─▶ attach, … ─▶ CLOSE   then remove all keys in one transaction
 //! ```
 //!
-//! Every key that is attached names the lease *and* when that was granted: an id may be granted again. An
-//! attach elsewhere names the very record that the lease is open there: one that was delayed past CLOSE
-//! finds another or none. Which keys are attached is indexed in the engine; the index follows from the records.
+//! An attached key stores both the lease id and the grant revision, because an id may be granted again. An attach
+//! outside the home group names the exact OPEN record, so an attach that is delayed past CLOSE finds a different record
+//! or none. The engine holds an index of attached keys, which is derived from the records.
 //!
-//! Written by the state machine only. Its leader hears what has changed through [`LeaseTable::news`].
+//! Only the state machine writes this state. The leader receives changes through [`LeaseTable::news`].
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, MutexGuard};
@@ -39,28 +39,28 @@ pub(crate) struct LeaseTable {
 #[derive(Debug, Default)]
 struct Table {
     home: HashMap<u64, Lease>,
-    /// The revisions of their records.
+    /// The revision of the OPEN record of each lease that is open here.
     open: HashMap<u64, u64>,
-    /// How many keys here are attached, of leases that have any: the index has them behind all that were deleted from it.
+    /// The number of local keys of each lease that has any. Counting them in the index would have to skip tombstones.
     keys: foldhash::HashMap<u64, u64>,
-    /// Leases at home that came, changed or went; `None`: nobody wants to know.
+    /// Locally homed leases that were added, changed or removed; `None` while changes are not tracked.
     news: Option<Vec<u64>>,
 }
 
-/// The changes of leases by a transaction so far.
+/// The lease changes that a transaction has made so far.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LeaseChanges {
-    /// As they are from then on; `None`: it has gone.
+    /// The new state of each changed lease; `None` if it was removed.
     pub(super) home: BTreeMap<u64, Option<Lease>>,
     pub(super) open: BTreeMap<u64, Option<u64>>,
 }
 
 impl LeaseTable {
     fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().expect("no panic under this lock")
+        self.table.lock().expect("the mutex is not poisoned")
     }
 
-    /// Reads them from the engine.
+    /// Loads the leases from the engine.
     pub(super) fn load(
         &self,
         view: &StateView,
@@ -94,12 +94,12 @@ impl LeaseTable {
         Ok(())
     }
 
-    /// A lease that is at home here.
+    /// Returns a lease that is homed in this group.
     pub(crate) fn get(&self, id: u64) -> Option<Lease> {
         self.lock().home.get(&id).cloned()
     }
 
-    /// All that are at home here.
+    /// Returns all leases that are homed in this group.
     pub(crate) fn all(&self) -> Vec<(u64, Lease)> {
         let table = self.lock();
         let all = table.home.iter();
@@ -110,7 +110,7 @@ impl LeaseTable {
         self.lock().open.get(&id).copied()
     }
 
-    /// Makes what a transaction has done to a lease at home true; what it was before.
+    /// Applies a transaction's change to a locally homed lease, and returns the previous state.
     pub(super) fn set(&self, id: u64, lease: Option<Lease>) -> Option<Lease> {
         let mut table = self.lock();
         if let Some(news) = &mut table.news {
@@ -131,12 +131,12 @@ impl LeaseTable {
         }
     }
 
-    /// The number of keys of this group that are attached to a lease.
+    /// Returns the number of keys in this group that are attached to a lease.
     pub(super) fn keys(&self, id: u64) -> u64 {
         self.lock().keys.get(&id).copied().unwrap_or(0)
     }
 
-    /// A key has gone from one lease to another; 0: none.
+    /// Records that a key moved from one lease to another; 0 means no lease.
     pub(super) fn reattached(&self, old: u64, new: u64) {
         let keys = &mut self.lock().keys;
         match keys.get_mut(&old) {
@@ -149,18 +149,18 @@ impl LeaseTable {
         }
     }
 
-    /// From now on changes are noted; what there is now.
+    /// Starts tracking changes and returns the current leases.
     pub(crate) fn begin_news(&self) -> Vec<(u64, Lease)> {
         self.lock().news = Some(Vec::new());
         self.all()
     }
 
-    /// Changes are noted no more.
+    /// Stops tracking changes.
     pub(crate) fn end_news(&self) {
         self.lock().news = None;
     }
 
-    /// The leases that have changed since this was asked last, as they are now; some more than once.
+    /// Returns the current state of the leases that changed since the last call, possibly with duplicates.
     pub(crate) fn news(&self) -> Vec<(u64, Option<Lease>)> {
         let mut table = self.lock();
         let Some(news) = table.news.as_mut().map(std::mem::take) else {
@@ -170,7 +170,7 @@ impl LeaseTable {
         news.into_iter().map(now).collect()
     }
 
-    /// Waits until there is news.
+    /// Waits for a change.
     pub(crate) async fn changed(&self) {
         self.changed.notified().await;
     }
@@ -191,7 +191,7 @@ impl LeaseChanges {
         }
     }
 
-    /// Whether a key may be attached to the lease that a put names; when that was granted.
+    /// Checks that a put may attach its key to its lease, and returns the lease's grant revision.
     pub(super) fn may_attach(&self, table: &LeaseTable, put: &Put) -> Result<u64, ProblemKind> {
         if put.lease == 0 {
             return Ok(0);
@@ -209,7 +209,7 @@ impl LeaseChanges {
         }
     }
 
-    /// When a lease was granted, if it lives and its last attach was at a revision.
+    /// Returns the grant revision of a lease if it is alive and was last attached at revision `attach`.
     pub(super) fn session(
         &self,
         table: &LeaseTable,
@@ -223,8 +223,8 @@ impl LeaseChanges {
         }
     }
 
-    /// Executes a step of a lease; the lease after it, and the record that it is open. `has_keys`: whether
-    /// keys are attached to it here, as the transaction leaves them.
+    /// Executes a lease step. Returns the resulting lease and the revision of its OPEN record. `has_keys` reports
+    /// whether local keys are attached after the transaction's changes so far.
     pub(super) fn step(
         &mut self,
         table: &LeaseTable,
@@ -298,7 +298,7 @@ impl LeaseChanges {
                 true => 0,
                 false => revision,
             },
-            // A copy: what it came in is much larger.
+            // Copy, because the slice would pin a much larger buffer.
             secret: Bytes::copy_from_slice(&step.secret),
             owner: step.owner.clone(),
             ..Lease::default()
@@ -308,7 +308,7 @@ impl LeaseChanges {
     }
 }
 
-/// The reason why a step can't be done to a lease as it is.
+/// Returns the reason why a step cannot be applied to a lease, if any.
 fn refusal(
     step: &LeaseStep,
     lease: &Lease,
@@ -323,7 +323,7 @@ fn refusal(
         {
             Some(ProblemKind::LeaseNotFound)
         }
-        // Whoever can't show the secret learns nothing of the lease.
+        // A caller without the secret must not learn that the lease exists.
         LeaseStepKind::Attach if lease.secret.is_empty() || lease.secret != step.secret => {
             Some(ProblemKind::LeaseNotFound)
         }
@@ -336,18 +336,18 @@ fn refusal(
     })
 }
 
-/// Whether a put takes the group that it is sent to for the home of its lease. Where it is known that there is no such lease,
-/// the put says so by a grant without a record.
+/// Whether a put assumes that the receiving group is its lease's home. A put whose lease is known not to exist carries
+/// a grant without an OPEN record.
 pub(crate) fn is_at_home_here(put: &Put) -> bool {
     put.lease != 0 && (put.lease_open, put.lease_grant) == (0, 0)
 }
 
-/// Whether a step belongs to the lease's home. The others belong to the group that they are sent to.
+/// Whether a step runs in the lease's home group. Other steps run in the group that they are sent to.
 pub(crate) fn is_at_home(step: &LeaseStep) -> bool {
     !matches!(step.kind(), LeaseStepKind::Open | LeaseStepKind::Close)
 }
 
-/// The answer of a step that was executed at a revision, as far as that follows from it.
+/// Reconstructs as much of a step's response as follows from the step and its revision.
 pub(crate) fn answered_before(step: &LeaseStep, revision: u64) -> LeaseStepped {
     match step.kind() {
         LeaseStepKind::Grant => LeaseStepped {
@@ -359,7 +359,7 @@ pub(crate) fn answered_before(step: &LeaseStep, revision: u64) -> LeaseStepped {
     }
 }
 
-/// Whether keys can't be attached any more, or only now, once it is applied.
+/// Whether applying a step enables or disables attaching keys.
 pub(crate) fn ends_attaching(step: &LeaseStep) -> bool {
     use LeaseStepKind::{Begin, Close, Drop, End, Grant};
     matches!(step.kind(), Grant | Begin | Close | Drop | End)
@@ -375,18 +375,18 @@ pub(crate) fn is_valid(step: &LeaseStep) -> bool {
     step.id != 0 && has_time
 }
 
-/// The lock of transactions over groups on a lease: who attaches a key shares it, who ends attaching has
-/// it alone.
+/// Returns the lock key of a lease for cross-group transactions. Attaching a key takes the lock shared; a step that
+/// enables or disables attaching takes it exclusively.
 pub(crate) fn lock_key(id: u64) -> Bytes {
     Bytes::copy_from_slice(&lease_key(id))
 }
 
-/// Lease and key of a record of the index.
+/// Parses the lease id and key of an index record.
 pub(super) fn parse_attached(storage: keys::StorageId, key: &[u8]) -> Result<(u64, &[u8]), Error> {
     keys::parse_attached(storage, key).ok_or_else(|| corrupt("the key of an attachment"))
 }
 
-/// The keys that are attached to a lease in a group, from `start` on; whether there are more.
+/// Returns the keys in a group that are attached to a lease, starting at `start`, and whether there are more.
 pub(crate) fn attached(
     reader: &dyn Reader,
     storage: keys::StorageId,

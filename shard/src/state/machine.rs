@@ -1,4 +1,4 @@
-//! The one door: a command is applied here or nowhere.
+//! The single entry point that applies commands to a group's state.
 
 use std::sync::Arc;
 
@@ -32,21 +32,22 @@ use super::txn::Holder;
 use super::write::Effects;
 use crate::watch::Change;
 
-/// The answer to a batch: one verdict for each write, in order.
+/// The result of a batch: one verdict per write, in order.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Applied {
     /// The verdicts.
     pub verdicts: Vec<Verdict>,
-    /// The highest revision applied in the group, with this batch.
+    /// The highest revision applied in the group, including this batch.
     pub highest: u64,
-    /// Its entry.
+    /// The log position of the batch.
     pub at: Position,
-    /// The revision of its first write.
+    /// The revision of the batch's first write.
     pub first: u64,
 }
 
 impl Applied {
-    /// The place in the log of a write that was executed at a revision; `None`: that was before this batch.
+    /// Returns the log position of a write that was executed at `revision`, or `None` if it was executed before this
+    /// batch.
     pub(crate) fn position(&self, revision: u64) -> Option<shard::Position> {
         (revision >= self.first).then(|| shard::Position {
             term: self.at.term,
@@ -56,111 +57,112 @@ impl Applied {
     }
 }
 
-/// The fate of one write.
+/// The result of one write.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Verdict {
-    /// It was executed, now or when it came first.
+    /// The write was executed, either now or on an earlier attempt.
     Done(Outcome),
-    /// A transaction was executed now. One that was executed before is `Done`.
+    /// A transaction was executed now. A transaction that was executed earlier yields `Done`.
     Txn(TxnDone),
-    /// A transaction over groups is prepared here.
+    /// A cross-group transaction is prepared in this group.
     Prepared {
-        /// Its name.
+        /// The attempt id.
         attempt: u64,
         /// The revision of the request's first attempt.
         priority: u64,
-        /// The findings of this group.
+        /// This group's evaluation results.
         part: Part,
     },
-    /// A transaction over groups is committed here, now or before.
+    /// A cross-group transaction was committed in this group, now or earlier.
     Committed {
-        /// Its revision.
+        /// The commit revision.
         revision: u64,
-        /// Its way through the tree.
+        /// The branches taken through the transaction tree.
         path: Vec<bool>,
-        /// This group's part of the answers; `None` if it was committed before, or they can't be had.
+        /// This group's share of the responses; `None` if the commit happened earlier or they are unavailable.
         answers: Option<Vec<Answer>>,
     },
-    /// A step of a transaction over groups is done or had nothing to do.
+    /// A step of a cross-group transaction completed or was a no-op.
     Stepped,
-    /// It left no trace.
+    /// The write was rejected and changed nothing.
     Refused(Refusal),
 }
 
-/// A reason to leave no trace of a write.
+/// The reason a write was rejected without changing the state.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Refusal {
     /// The group doesn't own the key's vnode.
     Moved,
-    /// The group doesn't know any more whether it executed this id.
+    /// The group no longer knows whether it executed this request id.
     Expired,
-    /// A revision at or above its own is applied: it needs a new one.
+    /// An equal or higher revision is already applied, so the write needs a new revision.
     Overtaken,
-    /// It was sent under other routing rules.
+    /// The write was sent under different routing rules.
     Rules,
-    /// It can't be read.
+    /// The write cannot be decoded.
     Malformed,
-    /// A prepared transaction is in the way: it needs a new revision when that has ended.
+    /// A prepared transaction holds a conflicting lock. The write needs a new revision after that transaction ends.
     Locked(Holder),
-    /// The attempt doesn't stand prepared any more.
+    /// The attempt is no longer prepared.
     Aborted,
-    /// An operation asks for what can't be.
+    /// An operation cannot be executed.
     Problem(Problem),
-    /// Too many transactions stand prepared.
+    /// Too many transactions are prepared.
     Full,
-    /// Its client gave its name to another request before.
+    /// The idempotency key was already used for a different request.
     NameTaken,
-    /// The entry has replaced so much that it needs another one, and a new revision.
+    /// The entry reached its limit on replaced bytes. The write needs a later entry and a new revision.
     Later,
 }
 
-/// Once an entry has put so many bytes into the history, its other writes come with another one: a small request can
-/// replace much, and all replicas hold it in memory at once.
+/// Once an entry has moved this many bytes into the history, its remaining writes are deferred to another entry. A
+/// small request can replace a lot of data, which all replicas hold in memory at once.
 const REPLACED_MAX: usize = 16 << 20;
 
 /// The state machine of one replica of a data group.
 pub struct GroupState {
     pub(super) published: Arc<ReplicaView>,
     pub(super) routing: Option<Routing>,
-    /// This group.
+    /// The id of this group.
     pub(super) group: u32,
     pub(super) vnodes: Ownership,
     pub(super) cache: RecordCache,
     pub(super) attempts: TxnTable,
     pub(super) dedup: Dedup,
     pub(super) idempotent: IdempotencyTable,
-    /// Moves that bring vnodes here.
+    /// Incoming vnode moves.
     pub(super) arrivals: ArrivalsRecord,
-    /// The vnode that a move is clearing, and the engine key below which it is empty. This spares a scan of the tombstones.
+    /// The vnode that a move is clearing, and the engine key below which it is empty. This avoids rescanning
+    /// tombstones.
     pub(super) cleared: Option<(Vnode, Bytes)>,
     packed: PackedValues,
-    /// It has got vnodes in this round.
+    /// Whether the group took ownership of vnodes in this round.
     pub(super) retaken: bool,
-    /// Of the entry that is being applied, in ms.
+    /// The timestamp of the entry that is being applied, in milliseconds.
     time: u64,
     pub(super) highest: u64,
-    /// Replaced records aren't kept up to here.
+    /// The compacted revision. Records replaced up to it are not retained.
     pub(super) compacted: u64,
-    /// It has risen since it was written.
+    /// Whether `compacted` has increased since it was last written.
     compacts: bool,
     /// Whether the scope must be published with the next position.
     pub(super) rescoped: bool,
     /// The index of the last command of this round.
     round_end: u64,
     dedup_items_max: usize,
-    /// By this round, in the order of the log.
+    /// The changes of this round, in log order.
     changes: Vec<Change>,
     successors: Successors,
-    /// Bytes that the entry has put into the history.
+    /// The bytes that the current entry has moved into the history.
     replaced: usize,
-    /// Bytes that a transaction of the entry may read and replace.
+    /// The maximum bytes that a transaction in the current entry may read and replace.
     pub(super) room: usize,
-    /// Somebody here waits for what the entry answers.
+    /// Whether a local caller is waiting for the entry's result.
     pub(super) is_asked: bool,
 }
 
 impl GroupState {
-    /// A state machine with nothing in it, and its read side.
+    /// Creates an empty state machine and its read side.
     pub fn new() -> (GroupState, Arc<ReplicaView>) {
         let published = Arc::new(ReplicaView::default());
         let state = GroupState {
@@ -192,7 +194,7 @@ impl GroupState {
         (state, published)
     }
 
-    /// Remembers at most so many outcomes; for tests of what happens then.
+    /// Sets the capacity of the de-duplication table, for tests of eviction.
     #[must_use]
     pub fn with_dedup_items_max(mut self, items: usize) -> GroupState {
         self.dedup_items_max = items;
@@ -202,7 +204,7 @@ impl GroupState {
 
     fn bootstrap(&mut self, txn: &mut Txn, bootstrap: &Bootstrap) {
         if self.routing.is_some() {
-            // Two leaders may both have proposed it; the first counts.
+            // Two leaders may both have proposed the bootstrap; the first one wins.
             return;
         }
         let Ok(owned) = VnodeSet::from_packed(&bootstrap.owned) else {
@@ -240,7 +242,7 @@ impl GroupState {
                 txn.put(key, record.encode_to_vec());
             }
         }
-        // A leader that hadn't applied all of its log may lag behind.
+        // The clock of a leader that had not applied its whole log may lag.
         self.time = batch.time_ms.max(self.idempotent.names().newest);
         self.idempotent.forget(txn, batch.forget_before_ms);
         let changed_before = self.changes.len();
@@ -280,7 +282,7 @@ impl GroupState {
         })
     }
 
-    /// The order of the questions is that of protocols.md §2.
+    /// Applies one write. The order of the checks follows protocols.md §2.
     fn write(
         &mut self,
         txn: &mut Txn,
@@ -292,7 +294,7 @@ impl GroupState {
             return Ok(Verdict::Refused(Refusal::Malformed));
         };
         let Some(action) = &write.action else {
-            return Err(unknown(at, "a write without a known action"));
+            return Err(unknown(at, "unknown write action"));
         };
         if self.routing.is_none() {
             return Ok(Verdict::Refused(Refusal::Moved));
@@ -379,7 +381,7 @@ impl GroupState {
         Ok(Verdict::Done(outcome))
     }
 
-    /// The verdict on a request's id, if it isn't fresh.
+    /// Returns the verdict for a duplicate or expired request id, or `None` for a new one.
     pub(super) fn seen(&self, id: &RequestId, fingerprint: u64) -> Option<Verdict> {
         if fingerprint != 0 {
             return match self.idempotent.look_up(id, fingerprint) {
@@ -395,7 +397,7 @@ impl GroupState {
         }
     }
 
-    /// Keeps what an id did, at its home.
+    /// Records the outcome of a request under its home vnode.
     pub(super) fn remember(
         &mut self,
         txn: &mut Txn,
@@ -422,18 +424,18 @@ impl GroupState {
     }
 }
 
-/// An entry of a newer release. No leader proposes anything else that can't be read, and a replica that passed over it would
-/// have a state that no other one has: so it stops.
+/// Returns the error for an entry from a newer release, the only kind of undecodable entry that a leader proposes. The
+/// replica must stop, because skipping the entry would make its state diverge.
 fn unknown(at: Position, what: &str) -> caucus_engine::Error {
     let index = at.index;
     caucus_engine::Error::Format {
         context: format!(
-            "entry {index} of the log is of a newer release ({what}): start this node with that release"
+            "log entry {index} was written by a newer release ({what}); start this node with that release"
         ),
     }
 }
 
-/// The memory of an executed id.
+/// Builds the de-duplication item of an executed request.
 fn item(id: &RequestId, home: Vnode, outcome: Outcome) -> DedupItem {
     DedupItem {
         session: id.session,
@@ -508,7 +510,7 @@ impl StateMachine for GroupState {
             command.command,
             Some(CommandBody::Batch(_) | CommandBody::Compact(_))
         ) {
-            // Vnodes come, go and change: rare, and no matter to be clever about.
+            // The other commands add, remove or rewrite vnodes. They are rare, so drop the whole directory cache.
             self.cache.forget_directories();
         }
         match command.command {
@@ -537,11 +539,12 @@ impl StateMachine for GroupState {
             Some(CommandBody::Close(close)) => Ok(Reply::new(self.close(&close))),
             Some(CommandBody::Rules(rules)) => Ok(Reply::new(self.set_rules(txn, &rules)?)),
             Some(CommandBody::Convert(step)) => self.convert(txn, &step).map(|()| Reply::none()),
-            None => Err(unknown(at, "a command without a known kind")),
+            None => Err(unknown(at, "unknown command type")),
         }
     }
 
-    /// Each replica removes by itself what is let go of. Its state must say so first.
+    /// Whether followers must write this round promptly. Each replica removes compacted records independently, so its
+    /// state must record the compaction first.
     fn is_followed(&self) -> bool {
         self.compacts || self.rescoped
     }
@@ -567,7 +570,7 @@ impl StateMachine for GroupState {
         let records = self.published.records();
         records.end(std::mem::take(&mut self.successors));
         if std::mem::take(&mut self.rescoped) {
-            // Before anybody reads keys that have come.
+            // Clear the cache before any reader can see the keys that have arrived.
             records.begin_anew(self.published.storage());
             self.published.set_scope(Scope {
                 routing: self.routing.clone(),
@@ -584,7 +587,7 @@ impl StateMachine for GroupState {
         if std::mem::take(&mut self.retaken) {
             self.published.feed().begin(resolved, self.highest);
         }
-        // Only now: who waits for a lock to be gone says then that nothing follows below a revision.
+        // Release locks last: a task that waits for a lock may then declare a revision resolved.
         self.attempts.publish(self.published.prepared());
         self.published.set_names(self.idempotent.names());
     }

@@ -3,14 +3,14 @@
 //! ```text
 //!  Command ──▶ GroupState::apply ──▶ owner? seen? rules? revision? ──▶ put / delete ──▶ Outcome
 //!                                     │                                    │
-//!                                     └ Refusal: no trace anywhere         ├ record, vnode record
+//!                                     └ rejected: no state change          ├ record, vnode record
 //!                                                                          └ de-duplication record
 //! ```
 //!
-//! Invariants: a write on a vnode that the group doesn't own changes nothing; an id executes once;
-//! revisions rise along the log; all that a round of entries changes enters the engine as one batch.
-//! What is kept in memory (vnode records, heads, the de-duplication table) is derived from the engine and
-//! read again when a snapshot takes its place.
+//! Invariants: a write to a vnode that the group does not own changes nothing; a request id executes at most once;
+//! revisions increase along the log; all changes of a round of entries are written to the engine as one batch.
+//! In-memory state (vnode records, heads, the de-duplication table) is derived from the engine and reloaded when a
+//! snapshot is installed.
 
 pub(crate) mod changes;
 mod dedup;
@@ -49,7 +49,7 @@ pub use replica_view::ReplicaView;
 pub(crate) use replica_view::{MovesHere, Scope};
 pub use txn::Holder;
 
-/// The highest revision applied in the state that a reader sees.
+/// Returns the highest applied revision in the state that a reader sees.
 pub(crate) fn highest(
     reader: &dyn caucus_engine::Reader,
     storage: caucus_engine::keys::StorageId,
@@ -57,7 +57,7 @@ pub(crate) fn highest(
     record::position(reader, storage).map(|position| position.highest)
 }
 
-/// The packed bytes of the separately stored values of a replica's current keys.
+/// Returns the packed size of the separately stored values of a replica's current keys.
 pub fn live_value_bytes(
     reader: &dyn caucus_engine::Reader,
     storage: caucus_engine::keys::StorageId,

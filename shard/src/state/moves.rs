@@ -1,13 +1,13 @@
-//! Vnodes that come from another group or go to one.
+//! State machine steps for vnodes that move to or from another group.
 //!
 //! ```text
-//!   here:   owned ──Freeze──▶ frozen ──LetGo──▶ left          frozen ──Thaw──▶ owned
-//!   there:  Adopt ──▶ arriving ──Content…──▶ complete ──Take──▶ owned
+//!   source:       owned ──Freeze──▶ frozen ──LetGo──▶ left          frozen ──Thaw──▶ owned
+//!   destination:  Adopt ──▶ arriving ──Content…──▶ complete ──Take──▶ owned
 //! ```
 //!
-//! Only content of the last leader that has adopted counts, part after part, so that what is under way from an earlier one
-//! does nothing. *Take* gets its revision from the oracle as writes do: it lies above all that happened where the vnodes were,
-//! and whatever was granted to this group before is refused from then on.
+//! Content is accepted in order and only from the sender that adopted last, which fences off delayed parts from earlier
+//! senders. *Take* gets its revision from the oracle like a write. That revision is above every change in the source
+//! group, and revisions granted to this group earlier are rejected from then on.
 
 use bytes::Bytes;
 use caucus_api::shard::{
@@ -31,19 +31,19 @@ use super::record::{
 use super::replica_view::Routing;
 use super::txn;
 
-/// Records that one entry removes.
+/// The maximum number of records that one entry removes.
 const CLEARED_MAX: usize = 2000;
-/// In the place of the next part: nothing is taken in yet.
+/// The value of the next part number while the vnodes are still being cleared and no content is accepted.
 const NO_ROOM: u64 = u64::MAX;
 
-/// The end of a step of a move.
+/// The result of a move step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MoveStep {
-    /// It is done, now or before.
+    /// The step is complete, now or earlier.
     Done,
-    /// A part is done, or a transaction is in the way: again.
+    /// The step is partly done or blocked by a transaction, and must be repeated.
     More,
-    /// It doesn't fit what there is.
+    /// The step does not match the current state.
     Refused,
 }
 
@@ -61,7 +61,7 @@ impl GroupState {
         self.rescoped = true;
     }
 
-    /// The moves that this group has a part in.
+    /// Returns the moves that this group takes part in.
     pub(super) fn under_way(&self) -> super::MovesHere {
         let arrivals = self.arrivals.arrivals.iter();
         super::MovesHere {
@@ -70,15 +70,14 @@ impl GroupState {
         }
     }
 
-    /// The reason why a put can't attach its key now, for its lease is leaving this group or has left it. Whoever sent the
-    /// put finds out where it is now.
+    /// Rejects a put whose lease is leaving or has left this group. The sender then looks up the lease's new home.
     pub(super) fn lacks_lease(&self, routing: &Routing, put: &Put) -> Option<Refusal> {
         if put.lease == 0 {
             return None;
         }
         let home = routing.ring.lease_vnode(put.lease);
-        // Also if the put names an opening, from before the lease was at home here: the lease would vouch for it until it has
-        // left, and its new home wouldn't know of the key.
+        // Reject even a put that names an OPEN record from before the lease was homed here. The lease would accept the
+        // key until it has left, and its new home would not know of the key.
         if self.vnodes.stands_still(home) {
             return Some(Refusal::Moved);
         }
@@ -89,7 +88,7 @@ impl GroupState {
         (has_left && leases::is_at_home_here(put)).then_some(Refusal::Problem(problem))
     }
 
-    /// Makes room for vnodes that are to come.
+    /// Clears the vnodes of an incoming move.
     pub(super) fn adopt(&mut self, txn: &mut Txn, adopt: &Adopt) -> Result<MoveStep, Error> {
         let Ok(vnodes) = VnodeSet::from_packed(&adopt.vnodes) else {
             return Ok(MoveStep::Refused);
@@ -107,7 +106,7 @@ impl GroupState {
         if (last.0, last.1) == asked && last.2 != NO_ROOM {
             return Ok(MoveStep::Done);
         }
-        // One move at a time brings vnodes here: what an earlier one has left isn't wanted any more.
+        // Only one incoming move runs at a time, so the leftovers of an earlier one are discarded.
         let mut gone = vnodes.clone();
         for known in &self.arrivals.arrivals {
             gone.union_with(&VnodeSet::from_packed(&known.vnodes).unwrap_or_default());
@@ -124,7 +123,7 @@ impl GroupState {
             number: adopt.r#move,
             vnodes,
             sender: adopt.sender,
-            // Nothing comes before there is room for it.
+            // No content is accepted until the vnodes are clear.
             next: if is_clear { 0 } else { NO_ROOM },
             ..Arrival::default()
         });
@@ -136,7 +135,7 @@ impl GroupState {
         })
     }
 
-    /// Takes in what was in the vnodes elsewhere.
+    /// Imports one part of the vnodes' contents.
     pub(super) fn content(
         &mut self,
         txn: &mut Txn,
@@ -153,7 +152,7 @@ impl GroupState {
             return Ok(MoveStep::Refused);
         };
         if arrival.next > content.number {
-            // It has come twice.
+            // A duplicate part.
             return Ok(MoveStep::Done);
         }
         arrival.next = content.number + 1;
@@ -175,7 +174,7 @@ impl GroupState {
         }
         for past in &content.past {
             let vnode = routing.vnode(&past.key);
-            // Also what the compacted revision itself replaced: a watch may begin there.
+            // Include the records that the compacted revision itself replaced, because a watch may start there.
             if past.until >= compacted && vnodes.contains(vnode) {
                 let place = (vnode, &past.key[..], past.until);
                 effects.import_past(place, &past.record, &past.packed_value)?;
@@ -192,7 +191,7 @@ impl GroupState {
         Ok(MoveStep::Done)
     }
 
-    /// It isn't this group's yet, so that nobody counts its time.
+    /// Stores a lease without activating it: the group does not own the lease yet and must not track its TTL.
     fn import_lease(
         &mut self,
         txn: &mut Txn,
@@ -211,7 +210,7 @@ impl GroupState {
         Ok(())
     }
 
-    /// Requests that were executed elsewhere aren't executed here, too.
+    /// Imports de-duplication state, so that requests executed in the source group do not execute again here.
     fn hear_of_requests(&mut self, txn: &mut Txn, at: Position, content: &Content) {
         let mut forgotten = Forgotten::default();
         for progress in &content.sessions {
@@ -239,7 +238,7 @@ impl GroupState {
             vnode: request.vnode,
             outcome: request.outcome.unwrap_or_default(),
         });
-        // What its session has finished would be forgotten by a replica that starts, and by no other one.
+        // Skip finished requests: a restarted replica would evict them, and a running replica would not.
         let news = items.filter(|item| {
             let id = RequestId {
                 session: item.session,
@@ -260,7 +259,7 @@ impl GroupState {
         forgotten.remove(txn);
     }
 
-    /// From now on the vnodes are this group's.
+    /// Takes ownership of the vnodes of a move.
     pub(super) fn take(
         &mut self,
         txn: &mut Txn,
@@ -289,7 +288,7 @@ impl GroupState {
         self.compacted = self.compacted.max(arrival.compacted);
         self.published.set_compacted(self.compacted);
         changes::import_removed(txn, self.compacted)?;
-        // What memory has of the changes lacks theirs.
+        // The in-memory change feed lacks the changes of the new vnodes.
         self.retaken = !planted::is(planted::RING_KEPT_AT_TAKE);
         let mut changes = LeaseChanges::default();
         for vnode in vnodes.iter() {
@@ -299,7 +298,8 @@ impl GroupState {
                 let (_, id) = id.ok_or_else(|| corrupt("the key of a lease"))?;
                 let lease = Lease::decode(stored).map_err(|_| corrupt("a lease"))?;
                 self.published.leases().set(id, Some(lease));
-                // It isn't at home elsewhere any more: who attaches by that would do so after its end, too.
+                // The lease is homed here from this point. Drop its OPEN record, which would otherwise allow attaches
+                // after the lease ends.
                 changes.open.insert(id, None);
             }
         }
@@ -309,7 +309,7 @@ impl GroupState {
         Ok(Verdict::Stepped)
     }
 
-    /// Lets vnodes stand still. What stands prepared there goes on to its end: until then there is more to do.
+    /// Freezes vnodes. Prepared transactions on them run to completion, and the step returns `More` until then.
     pub(super) fn freeze(&mut self, freeze: &Freeze) -> MoveStep {
         match VnodeSet::from_packed(&freeze.vnodes) {
             Ok(vnodes) => self.stand_still(&vnodes, FROZEN, freeze.r#move),
@@ -317,7 +317,7 @@ impl GroupState {
         }
     }
 
-    /// The same for whatever reason.
+    /// Stops serving vnodes by putting them into `state`, for a move or a change of the routing rules.
     pub(super) fn stand_still(&mut self, vnodes: &VnodeSet, state: u32, number: u64) -> MoveStep {
         let Some(routing) = &self.routing else {
             return MoveStep::Refused;
@@ -332,7 +332,8 @@ impl GroupState {
                 .as_ref()
                 .and_then(|prepare| prepare.txn.as_ref());
             let touched = tree.map(|tree| txn::vnodes(tree, routing).unwrap_or_default());
-            // Also where a lease was at home elsewhere when the put was made: its home says which groups have keys of it.
+            // Include puts that were made while the lease was homed elsewhere: the home tracks which groups have its
+            // keys.
             let puts = tree.into_iter().flat_map(txn::attaching);
             let mut homes = puts.map(|put| routing.ring.lease_vnode(put.lease));
             touched.is_some_and(|touched| !touched.intersection(vnodes).is_empty())
@@ -350,7 +351,7 @@ impl GroupState {
         }
     }
 
-    /// The vnodes of a move stay.
+    /// Unfreezes the vnodes of a move.
     pub(super) fn thaw(&mut self, number: u64) -> MoveStep {
         let frozen = self.vnodes.frozen().remove(&number).unwrap_or_default();
         self.vnodes.set(&frozen, OWNED, number);
@@ -358,7 +359,7 @@ impl GroupState {
         MoveStep::Done
     }
 
-    /// Forgets the vnodes of a move, whichever way they went.
+    /// Drops the vnodes of a move, whether outgoing or incoming.
     pub(super) fn let_go(&mut self, txn: &mut Txn, number: u64) -> Result<MoveStep, Error> {
         let vnodes = self.vnodes.of_move(number);
         self.arrivals
@@ -373,8 +374,8 @@ impl GroupState {
         })
     }
 
-    /// Removes what there is in vnodes, as much as one entry may; whether nothing is left. The past stays until it is compacted:
-    /// it is true wherever the vnodes are, and each replica removes it by itself.
+    /// Removes the contents of vnodes, up to the limit of one entry, and returns whether they are empty. History stays
+    /// until compaction: it is valid wherever the vnodes are, and each replica removes it independently.
     fn clear(&mut self, txn: &mut Txn, vnodes: &VnodeSet) -> Result<bool, Error> {
         let Some(routing) = self.routing.clone() else {
             return Ok(true);
@@ -390,7 +391,7 @@ impl GroupState {
             for (key, stored) in found {
                 let id = keys::parse_lease(storage, &key);
                 let (_, id) = id.ok_or_else(|| corrupt("the key of a lease"))?;
-                // One that never was this group's isn't in memory.
+                // A lease that this group never owned is not in memory.
                 let lease = Lease::decode(stored).map_err(|_| corrupt("a lease"))?;
                 self.published.leases().set(id, Some(lease));
                 gone.home.insert(id, None);
@@ -429,15 +430,15 @@ impl GroupState {
 fn arrivals(reader: &dyn Reader, storage: keys::StorageId) -> Result<ArrivalsRecord, Error> {
     let stored = reader.get(Space::State, &keys::meta(storage, META_ARRIVALS))?;
     let record = ArrivalsRecord::decode(stored.unwrap_or_default());
-    record.map_err(|_| corrupt("the arrivals"))
+    record.map_err(|_| corrupt("the arrivals record"))
 }
 
-/// The last move by which the group has lost vnodes in the state that a reader sees; 0: none.
+/// Returns the last move in which the group lost vnodes in the state that a reader sees, or 0 if none.
 pub(crate) fn last_left(reader: &dyn Reader, storage: keys::StorageId) -> Result<u64, Error> {
     arrivals(reader, storage).map(|record| record.left)
 }
 
-/// The first records of a range.
+/// Returns the first `max` records of a range.
 fn some(
     txn: &Txn,
     range: &std::ops::Range<Bytes>,
@@ -453,7 +454,7 @@ fn some(
     Ok(found)
 }
 
-/// For a planted bug: followers act as an older release would that skips what it doesn't know.
+/// Planted bug: followers skip unknown commands, as a faulty older release would.
 pub(super) fn skips_unknown(command: &Command, is_leader: bool) -> bool {
     let is_new = matches!(
         command.command,

@@ -1,10 +1,10 @@
-//! Values that are integers: decimal text, as JSON has it.
+//! Integer values, stored as decimal text as in JSON.
 
 use bytes::Bytes;
 
-/// The number that a value is; `None` if it is none, or beyond 64 bits.
+/// Parses a value as an integer. Returns `None` if it is not one or exceeds 64 bits.
 pub(super) fn parse(value: &[u8]) -> Option<i64> {
-    // Stricter than `i64::from_str`: a number has one spelling.
+    // Stricter than `i64::from_str`: only the canonical form is accepted.
     let digits = value.strip_prefix(b"-").unwrap_or(value);
     let leading_zero = digits.len() > 1 && digits[0] == b'0';
     if leading_zero || !digits.iter().all(u8::is_ascii_digit) || value == b"-0" {
@@ -13,7 +13,7 @@ pub(super) fn parse(value: &[u8]) -> Option<i64> {
     std::str::from_utf8(value).ok()?.parse().ok()
 }
 
-/// The value that a number is.
+/// Formats an integer as a value.
 pub(super) fn format(number: i64) -> Bytes {
     number.to_string().into()
 }
@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_has_one_spelling() {
+    fn only_canonical_integers_parse() {
         for (text, number) in [
             ("0", Some(0)),
             ("-1", Some(-1)),

@@ -1,9 +1,9 @@
-//! The vnodes of a group: which it owns, how many keys they hold, the hash of what they hold.
+//! The vnodes of a group: their ownership state, key counts and content hashes.
 //!
-//! Nearly every write changes the record of its vnode. To write them all with each round of applies
-//! would double the keys of a round; so a round writes one journal record with what it changed, and
-//! only now and then the vnode records themselves, with which the journal ends. Where the journal is cut
-//! depends on the rounds of a replica; what the two say together does not.
+//! Nearly every write changes the record of its vnode, and writing those records in every apply round would double the
+//! round's keys. A round therefore writes one journal record with its changes. The vnode records are written
+//! periodically, which truncates the journal. The truncation points differ between replicas, but the combined state of
+//! records and journal does not.
 
 use std::collections::BTreeMap;
 
@@ -15,16 +15,16 @@ use prost::Message;
 
 use super::record::{CLOSED, FROZEN, JournalRecord, OWNED, VnodeChange, VnodeRecord, corrupt};
 
-/// Journal records before the vnode records are written.
+/// The number of journal records after which the vnode records are written.
 const JOURNAL_RECORDS_MAX: usize = 512;
 
-/// In memory: the vnode records, and which of them have changed since they were written.
+/// The in-memory vnode records and their dirty sets.
 #[derive(Debug, Default)]
 pub(super) struct Ownership {
     vnodes: HashMap<Vnode, Held>,
-    /// In this round.
+    /// The vnodes that changed in this round.
     changed: VnodeSet,
-    /// Since the vnode records were written; in the journal.
+    /// The vnodes with changes in the journal.
     journaled: VnodeSet,
     /// The journal's records, by log index.
     journal: Vec<u64>,
@@ -63,14 +63,14 @@ impl Ownership {
         Ok(this)
     }
 
-    /// The vnodes that hold past records: one seek each.
+    /// Returns the vnodes that hold history records, with one seek per vnode.
     pub(super) fn with_history(view: &StateView) -> Result<VnodeSet, caucus_engine::Error> {
         let mut vnodes = VnodeSet::new();
         let range = keys::kind_range(view.storage(), keys::state_kind::HISTORY);
         let mut scan = view.scan(&range)?;
         while let Some((key, _)) = scan.next()? {
             let (vnode, _, _) = keys::parse_history(view.storage(), &key)
-                .ok_or_else(|| corrupt("the key of a past record"))?;
+                .ok_or_else(|| corrupt("the key of a history record"))?;
             vnodes.insert(Vnode(vnode));
             scan.seek(&keys::vnode_range(view.storage(), keys::state_kind::HISTORY, vnode).end);
         }
@@ -95,7 +95,7 @@ impl Ownership {
         Ok(())
     }
 
-    /// The vnodes that hold at least one key.
+    /// Returns the vnodes that hold at least one key.
     pub(super) fn occupied(&self) -> VnodeSet {
         let occupied = self.vnodes.iter().filter(|(_, held)| held.keys > 0);
         occupied.map(|(vnode, _)| *vnode).collect()
@@ -109,7 +109,7 @@ impl Ownership {
         vnodes.iter().all(|vnode| self.owns(vnode))
     }
 
-    /// Takes vnodes as the group's first ones.
+    /// Takes ownership of the group's initial vnodes.
     pub(super) fn begin(&mut self, owned: &VnodeSet) {
         for vnode in owned.iter() {
             let held = self.vnodes.entry(vnode).or_default();
@@ -118,7 +118,7 @@ impl Ownership {
         }
     }
 
-    /// Whether all vnodes are in a state, and by this move.
+    /// Whether all `vnodes` are in `state` for move `number`.
     pub(super) fn are(&self, vnodes: &VnodeSet, state: u32, number: u64) -> bool {
         let held = |vnode| self.vnodes.get(&vnode);
         let mut all = vnodes.iter();
@@ -127,7 +127,7 @@ impl Ownership {
         })
     }
 
-    /// Whether a vnode is served or stands still here.
+    /// Whether a vnode is owned, frozen or closed in this group.
     pub(super) fn is_here(&self, vnode: Vnode) -> bool {
         let held = self.vnodes.get(&vnode);
         held.is_some_and(|held| matches!(held.state, OWNED | FROZEN | CLOSED))
@@ -138,14 +138,14 @@ impl Ownership {
         held.is_some_and(|held| matches!(held.state, FROZEN | CLOSED))
     }
 
-    /// The vnodes that wait for routing rules of a version or an earlier one.
+    /// Returns the vnodes that are closed for routing rules up to `version`.
     pub(super) fn closed(&self, version: u64) -> VnodeSet {
         let all = self.vnodes.iter();
         let closed = all.filter(|(_, held)| held.state == CLOSED && held.move_id <= version);
         closed.map(|(vnode, _)| *vnode).collect()
     }
 
-    /// The vnodes that are in the hands of a move.
+    /// Returns the vnodes that belong to a move.
     pub(super) fn of_move(&self, number: u64) -> VnodeSet {
         let all = self.vnodes.iter();
         let of =
@@ -153,7 +153,7 @@ impl Ownership {
         of.map(|(vnode, _)| *vnode).collect()
     }
 
-    /// The vnodes that stand still, with their moves.
+    /// Returns the frozen vnodes by move.
     pub(super) fn frozen(&self) -> BTreeMap<u64, VnodeSet> {
         let mut frozen = BTreeMap::<u64, VnodeSet>::new();
         for (vnode, held) in self.vnodes.iter().filter(|(_, held)| held.state == FROZEN) {
@@ -187,8 +187,8 @@ impl Ownership {
         owned.into_iter().collect()
     }
 
-    /// A record of a vnode came, changed or went; hashes of the absent are 0. Whether the vnode was
-    /// empty before.
+    /// Accounts for a created, updated or deleted record; the hash of an absent record is 0. Returns whether the vnode
+    /// was empty before.
     pub(super) fn changed(&mut self, vnode: Vnode, keys: i64, old: u128, new: u128) -> bool {
         let held = self.vnodes.entry(vnode).or_default();
         let was_empty = held.keys == 0;
@@ -209,7 +209,7 @@ impl Ownership {
         held.value_bytes
     }
 
-    /// See [`VnodeRecord::value_bytes`].
+    /// Returns the [`VnodeRecord::value_bytes`] of each vnode that has any.
     pub(super) fn value_bytes(&self) -> HashMap<Vnode, u64> {
         let with_values = self.vnodes.iter().filter(|(_, held)| held.value_bytes > 0);
         with_values
@@ -225,7 +225,7 @@ impl Ownership {
         self.total
     }
 
-    /// Writes what has changed since the last call, at the end of a round that ended at `index`.
+    /// Writes the changes since the last call, at the end of the round whose last entry is `index`.
     pub(super) fn write(&mut self, txn: &mut Txn, index: u64) {
         if self.changed.is_empty() {
             return;

@@ -4,8 +4,8 @@
 //!  packed   codec u8 | value bytes u32 | data          codec 0: the value itself; 1: an LZ4 block
 //! ```
 //!
-//! The leader packs a value before it proposes the write. The packed bytes then travel in the log, and every replica stores
-//! them as they are. Moves and snapshots copy them too.
+//! The leader packs a value before it proposes the write. The log carries the packed bytes, and every replica stores
+//! them unchanged. Moves and snapshots also copy the packed form.
 
 use bytes::{BufMut, Bytes};
 use caucus_api::limits::REQUEST_BYTES_MAX;
@@ -20,7 +20,7 @@ const RAW: u8 = 0;
 const LZ4: u8 = 1;
 const HEADER_BYTES: usize = 1 + 4;
 
-/// Packs a value. The result is at most a header longer.
+/// Packs a value. The result is at most one header longer than the value.
 pub(crate) fn pack(value: &[u8]) -> Bytes {
     let compressed = block::compress(value);
     let (codec, data) = match compressed.len() < value.len() {
@@ -34,7 +34,7 @@ pub(crate) fn pack(value: &[u8]) -> Bytes {
     packed.into()
 }
 
-/// The value that was packed; `None` if the bytes are invalid.
+/// Unpacks a value. Returns `None` if the bytes are invalid.
 pub(crate) fn unpack(packed: &Bytes) -> Option<Bytes> {
     let (codec, rest) = packed.split_first()?;
     let (bytes, data) = rest.split_first_chunk()?;
@@ -47,7 +47,7 @@ pub(crate) fn unpack(packed: &Bytes) -> Option<Bytes> {
     (value.len() == bytes).then_some(value)
 }
 
-/// The form of an encoded write for the log: each large value is replaced by its packed form.
+/// Returns an encoded write in its log form, with each large value packed.
 pub(crate) fn pack_write(encoded: &Bytes) -> Bytes {
     if encoded.len() < SEPARATE_BYTES_MIN {
         return encoded.clone();
@@ -73,7 +73,7 @@ pub(crate) fn pack_write(encoded: &Bytes) -> Bytes {
 pub(super) struct PackedValues(Vec<(Bytes, Bytes)>);
 
 impl PackedValues {
-    /// Decodes a write of the log and unpacks its values; `None` if it is malformed.
+    /// Decodes a write from the log and unpacks its values. Returns `None` if it is malformed.
     pub(super) fn decode(&mut self, encoded: &Bytes) -> Option<Write> {
         self.0.clear();
         let mut write = Write::decode(encoded.clone()).ok()?;
@@ -94,8 +94,8 @@ impl PackedValues {
         is_valid.then_some(write)
     }
 
-    /// The packed form of a value. Execution shares the buffer of a put's value, so its address identifies it. A value of any
-    /// other origin, such as an append or a prepared transaction, is packed here.
+    /// Returns the packed form of a value. Execution shares the buffer of a put's value, so the address identifies it.
+    /// A value of any other origin, such as an append or a prepared transaction, is packed here.
     pub(super) fn packed(&self, value: &Bytes) -> Bytes {
         let mut known = self.0.iter();
         match known.find(|(known, _)| std::ptr::eq::<[u8]>(&known[..], &value[..])) {
@@ -159,14 +159,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_packed_form_is_frozen() {
+    fn packed_format_is_stable() {
         let lz4 = Bytes::from_static(b"\x01\0\0\0\x19\x1fa\x01\0\0\x50aaaaa");
         assert_eq!(unpack(&lz4).unwrap(), [b'a'; 25][..]);
         assert_eq!(pack(b"abc"), b"\0\0\0\0\x03abc"[..]);
     }
 
     #[test]
-    fn values_survive_packing_and_grow_by_a_header_at_most() {
+    fn packing_round_trips_and_adds_at_most_a_header() {
         let noise = (0..500_u64).flat_map(|at| xxh3_64(&at.to_be_bytes()).to_be_bytes());
         for (value, packed_max) in [(noise.collect(), 4005), (vec![7; 4000], 50)] {
             let packed = pack(&value);

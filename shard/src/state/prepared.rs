@@ -1,8 +1,8 @@
-//! Transactions over groups that stand in the state: prepared ones with their locks, and in the
-//! coordinator those that are decided and not yet confirmed by all.
+//! The cross-group transactions in the state: prepared ones with their locks and, in the coordinator, decided ones that
+//! not all participants have confirmed.
 //!
-//! Readers see them through [`PreparedTxns`], which lags in the safe direction: a lock shows there before
-//! the entry that takes it is in the engine, and goes when the entry that drops it is.
+//! Readers see them through [`PreparedTxns`], which errs on the safe side: a lock appears before the entry that takes
+//! it reaches the engine, and disappears only after the entry that releases it does.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -19,12 +19,12 @@ use super::record::corrupt;
 use super::txn::{self, Holder, Locks, ReadWriteSet};
 use crate::write::job::WriteKeys;
 
-/// Prepared transactions, as the state machine knows them.
+/// The state machine's table of prepared transactions.
 #[derive(Default)]
 pub(super) struct TxnTable {
     all: BTreeMap<u64, Arc<PreparedTxn>>,
     locks: Locks,
-    /// News for readers with the next position.
+    /// Ended attempts, to be published to readers with the next position.
     ended: Vec<(u64, Option<Arc<PreparedTxn>>)>,
 }
 
@@ -71,14 +71,14 @@ impl TxnTable {
         self.all.len()
     }
 
-    /// Those that may still commit.
+    /// Returns the attempts that may still commit.
     pub(super) fn undecided(&self) -> impl Iterator<Item = &PreparedTxn> {
         let all = self.all.values().map(|attempt| &**attempt);
         all.filter(|attempt| attempt.revision == 0)
     }
 
-    /// No change at or below it follows: the highest revision applied, or what that was before the oldest
-    /// Prepare that isn't decided.
+    /// Returns the resolved revision, at or below which no change follows: the highest applied revision, or its value
+    /// before the oldest undecided Prepare.
     pub(super) fn resolved(&self, highest: u64) -> u64 {
         if planted::is(planted::EVENTS_BEFORE_RESOLVED) {
             return highest;
@@ -102,7 +102,7 @@ impl TxnTable {
         self.locks.in_the_way_of_key(key)
     }
 
-    /// Prepares: locks what it touches, for readers at once.
+    /// Prepares an attempt and takes its locks, which readers see immediately.
     pub(super) fn prepare(
         &mut self,
         txn: &mut Txn,
@@ -113,7 +113,7 @@ impl TxnTable {
         let key = keys::attempt(txn.storage(), attempt.attempt);
         txn.create(key, attempt.encode_to_vec());
         let attempt = Arc::new(attempt);
-        // It may have ended in this very round, and stand again by a late copy of its Prepare.
+        // The attempt may have ended in this round and been prepared again by a delayed duplicate.
         self.ended.retain(|(ended, _)| *ended != attempt.attempt);
         let set = Arc::new(set);
         prepared.add(&attempt, set.clone());
@@ -121,7 +121,7 @@ impl TxnTable {
         self.all.insert(attempt.attempt, attempt);
     }
 
-    /// Records the decision, and unlocks.
+    /// Records the decision and releases the locks.
     pub(super) fn decide(&mut self, txn: &mut Txn, attempt: u64, revision: u64, path: Vec<bool>) {
         if let Some(prepared) = self.all.get(&attempt) {
             let decided = PreparedTxn {
@@ -134,7 +134,7 @@ impl TxnTable {
         }
     }
 
-    /// Records a decision, also of what wasn't prepared here.
+    /// Records a decision, even for an attempt that was not prepared here.
     pub(super) fn record(&mut self, txn: &mut Txn, decided: PreparedTxn) {
         let attempt = decided.attempt;
         let key = keys::attempt(txn.storage(), attempt);
@@ -146,7 +146,7 @@ impl TxnTable {
         self.ended.push((attempt, Some(decided)));
     }
 
-    /// Removes, and unlocks.
+    /// Removes an attempt and releases its locks.
     pub(super) fn remove(&mut self, txn: &mut Txn, attempt: u64) {
         if self.all.remove(&attempt).is_some() {
             txn.delete(keys::attempt(txn.storage(), attempt));
@@ -155,7 +155,7 @@ impl TxnTable {
         }
     }
 
-    /// The changes are in the engine: readers may go on.
+    /// Unblocks readers once the changes are in the engine.
     pub(super) fn publish(&mut self, prepared: &PreparedTxns) {
         if !self.ended.is_empty() {
             prepared.end(self.ended.drain(..));
@@ -163,14 +163,14 @@ impl TxnTable {
     }
 }
 
-/// Keys of other groups do no harm in it: nobody asks for them here.
+/// Returns an attempt's read-write set. Keys of other groups in it are harmless, because no request accesses them here.
 fn read_write_set(attempt: &PreparedTxn) -> ReadWriteSet {
     let prepare = attempt.prepare.as_ref();
     let tree = prepare.and_then(|prepare| prepare.txn.as_ref());
     tree.map_or_else(ReadWriteSet::default, txn::read_write_set)
 }
 
-/// Prepared transactions, as readers and the leader's tasks know them.
+/// The view of prepared transactions for readers and the leader's tasks.
 #[derive(Debug)]
 pub(crate) struct PreparedTxns {
     table: Mutex<Table>,
@@ -194,7 +194,7 @@ impl Default for PreparedTxns {
 
 impl PreparedTxns {
     fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().expect("no panic under this lock")
+        self.table.lock().expect("the mutex is not poisoned")
     }
 
     fn tell(&self) {
@@ -232,48 +232,48 @@ impl PreparedTxns {
         self.tell();
     }
 
-    /// All attempts that stand.
+    /// Returns all prepared or decided attempts.
     pub(crate) fn all(&self) -> Vec<Arc<PreparedTxn>> {
         self.lock().all.values().cloned().collect()
     }
 
-    /// One of them.
+    /// Returns one attempt.
     pub(crate) fn get(&self, attempt: u64) -> Option<Arc<PreparedTxn>> {
         self.lock().all.get(&attempt).cloned()
     }
 
-    /// Changes with each attempt that comes or goes.
+    /// Subscribes to additions and removals of attempts.
     pub(crate) fn watch(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
     }
 
-    /// Whether an attempt still locks anything here.
+    /// Whether an attempt still holds locks in this group.
     #[cfg(test)]
     pub(crate) fn locks(&self, attempt: u64) -> bool {
         self.lock().locks.holds(attempt)
     }
 
-    /// The attempt that a read has to wait for, as of a revision or of now.
+    /// Returns the attempt that blocks a read of a key, at a revision or of the current state.
     pub(crate) fn stops_key(&self, key: &[u8], at: Option<u64>) -> Option<u64> {
         self.lock().locks.stops_key(key, at)
     }
 
-    /// As [`stops_key`](Self::stops_key) for a range.
+    /// Like [`stops_key`](Self::stops_key), for a range.
     pub(crate) fn stops_range(&self, start: &[u8], end: &[u8], at: Option<u64>) -> Option<u64> {
         self.lock().locks.stops_range(start, end, at)
     }
 
-    /// As [`stops_key`](Self::stops_key) for what a transaction reads.
+    /// Like [`stops_key`](Self::stops_key), for the reads of a transaction.
     pub(crate) fn stops(&self, set: &ReadWriteSet, at: Option<u64>) -> Option<u64> {
         self.lock().locks.stops_all(set, at)
     }
 
-    /// Whether no transaction over groups stands here.
+    /// Whether the group has no prepared or decided cross-group transactions.
     pub(crate) fn is_empty(&self) -> bool {
         self.lock().all.is_empty()
     }
 
-    /// The lock that keeps a write of a key from executing, or a transaction.
+    /// Returns the holder of a lock that blocks a write or a transaction.
     pub(crate) fn in_the_way(&self, what: &WriteKeys) -> Option<Holder> {
         let table = self.lock();
         match what {
@@ -283,12 +283,12 @@ impl PreparedTxns {
         }
     }
 
-    /// An attempt that locks a key, until it is applied that it has ended.
+    /// Returns an attempt that locks a key. The attempt counts until its end is applied.
     pub(crate) fn holds_key(&self, key: &[u8]) -> Option<u64> {
         self.lock().locks.holds_key(key)
     }
 
-    /// Waits until an attempt locks nothing here any more.
+    /// Waits until an attempt holds no locks in this group.
     pub(crate) async fn unlocked(&self, attempt: u64) {
         self.over(|locks| !locks.holds(attempt)).await;
     }
@@ -307,7 +307,7 @@ impl PreparedTxns {
         }
     }
 
-    /// See [`Locks::ends`]; a hint of the leader to itself, as the log decides.
+    /// Calls [`Locks::ends`]. This is only a hint for the leader; the log decides.
     pub(crate) fn ends(&self, attempt: u64, is_ending: bool) {
         self.lock().locks.ends(attempt, is_ending);
         if is_ending {

@@ -1,4 +1,4 @@
-//! Scans and counts of a key range in some vnodes. Both read heads, never separately stored values.
+//! Scans and counts of a key range in a set of vnodes. Both read only heads, never separately stored values.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -15,15 +15,15 @@ use super::replica_view::Routing;
 use super::values::{self, Stored};
 use super::versions::ReadAt;
 
-/// Records of a vnode that are read at a time, at most.
+/// The maximum read-ahead per vnode, in records.
 const AHEAD_MAX: usize = 256;
-/// The same for the first read of a vnode.
+/// The maximum read-ahead of the first read of a vnode, in records.
 const AHEAD_FIRST: usize = 64;
-/// The bytes of keys and inline values that all vnodes read ahead together.
+/// The total read-ahead of all vnodes, in bytes of keys and inline values.
 const AHEAD_BYTES: usize = 256 << 10;
-/// The share of one vnode is at least this.
+/// The minimum read-ahead share of one vnode, in bytes.
 const AHEAD_BYTES_MIN: usize = 16 << 10;
-/// A longer key enters [`FirstKeys`] as its prefix, which is a lower bound too.
+/// A longer key is truncated in [`FirstKeys`]; its prefix is still a lower bound.
 const FIRST_BYTES_MAX: usize = 256;
 
 /// For each vnode, a lower bound of its first key in a range; `None` if it has no key there. Unlisted vnodes are unknown.
@@ -36,10 +36,10 @@ pub(crate) struct KeyRange<'a> {
     pub(crate) storage: keys::StorageId,
     pub(crate) vnodes: &'a VnodeSet,
     pub(crate) start: &'a [u8],
-    /// Exclusive; an empty end is open.
+    /// The exclusive end; empty means unbounded.
     pub(crate) end: &'a [u8],
     pub(crate) when: ReadAt,
-    /// Allows the use of the index of changes. `None` during an apply, which indexes its changes only at the end.
+    /// Enables the use of the change index. `None` during an apply, which indexes its changes only at the end.
     pub(crate) routing: Option<&'a Routing>,
 }
 
@@ -59,7 +59,7 @@ pub(super) struct Portion {
 }
 
 impl Portion {
-    /// Accounts for one stored record; `false` if that exhausts the portion.
+    /// Charges one stored record. Returns `false` if that exhausts the portion.
     pub(super) fn take(&mut self, bytes: usize) -> bool {
         self.records = self.records.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub(bytes);
@@ -74,13 +74,13 @@ pub(super) struct Found {
     pub(super) resume: Option<Bytes>,
 }
 
-/// The smallest key above `key`.
+/// Returns the smallest key above `key`.
 pub(crate) fn successor(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
 
 impl<'a> KeyRange<'a> {
-    /// Opens a scan in key order. `wanted`: the number of records that the caller expects to read.
+    /// Opens a scan in key order. `wanted` is the number of records that the caller expects to read.
     pub(crate) fn scan(self, wanted: usize, known: &FirstKeys) -> Result<RangeScan<'a>, Error> {
         let starts = self.starts(known);
         let count = (wanted / self.vnodes.len().max(1)).saturating_add(2);
@@ -167,7 +167,7 @@ impl<'a> KeyRange<'a> {
         result
     }
 
-    /// The key from which each vnode must be read; `None` if it is known to have no key in the range.
+    /// Returns the key from which each vnode must be read, or `None` if it is known to have no key in the range.
     fn starts(&self, known: &FirstKeys) -> Vec<(Vnode, Option<Bytes>)> {
         let start = Bytes::copy_from_slice(self.start);
         let starts = self.vnodes.iter().map(|vnode| {
@@ -183,14 +183,14 @@ impl<'a> KeyRange<'a> {
         starts.collect()
     }
 
-    /// The first and the last vnode.
+    /// Returns the first and the last vnode.
     pub(super) fn vnode_bounds(&self) -> (Vnode, Vnode) {
         let first = self.vnodes.iter().next().unwrap_or(Vnode(0));
         (first, self.vnodes.iter().last().unwrap_or(first))
     }
 
-    /// All vnodes share one scan, because opening a scan costs more than moving one. It ends with the range: a step beyond could
-    /// pass over many tombstones.
+    /// Opens one scan for all vnodes, because opening a scan costs more than seeking. The scan ends with the range,
+    /// because a step beyond it could traverse many tombstones.
     fn open_current(&self) -> Result<Box<dyn Scan + Send + 'a>, Error> {
         let (first, last) = self.vnode_bounds();
         let from = keys::current(self.storage, first.0, self.start);
@@ -207,12 +207,12 @@ impl<'a> KeyRange<'a> {
     }
 }
 
-/// Whether a key lies before an end, which is open if it is empty.
+/// Whether a key is before `end`; an empty `end` is unbounded.
 pub(super) fn is_before(key: &[u8], end: &[u8]) -> bool {
     end.is_empty() || key < end
 }
 
-/// A scan that skips a seek to the place where it already is, such as the next vnode after the end of one.
+/// A scan that skips seeks to its current position, such as the start of the next vnode after the end of one.
 pub(super) struct Cursor<'a> {
     scan: Box<dyn Scan + Send + 'a>,
     /// The scan has passed everything up to this key.
@@ -239,7 +239,7 @@ impl<'a> Cursor<'a> {
         self.passed = key;
     }
 
-    /// The next pair, if its key lies before `end`.
+    /// Returns the next pair if its key is before `end`.
     pub(super) fn next_before(&mut self, end: &[u8]) -> Result<Option<(Bytes, Bytes)>, Error> {
         let next = match self.peeked.take() {
             Some(peeked) => peeked,
@@ -282,7 +282,7 @@ struct Part {
 }
 
 impl RangeScan<'_> {
-    /// The next key and its record.
+    /// Returns the next key and its record.
     pub(crate) fn next(&mut self) -> Result<Option<(Bytes, Stored)>, Error> {
         while let Some(Reverse((_, part))) = self.heads.pop() {
             let next = self.parts[part].ahead.pop_front();
@@ -319,7 +319,8 @@ impl RangeScan<'_> {
         }
     }
 
-    /// The scan's findings, which hold for any later scan of the same revision that starts at the same key or a later one.
+    /// Returns the first keys that the scan found. They are valid for any scan of the same revision that starts at the
+    /// same key or a later one.
     pub(crate) fn into_first_keys(self) -> FirstKeys {
         let parts = self.parts.into_iter();
         parts.map(|part| (part.vnode, part.first)).collect()
@@ -364,7 +365,7 @@ impl RangeScan<'_> {
                 .front()
                 .map(|(key, _)| key)
                 .or(part.from.as_ref());
-            // A copy: the key is a slice of a larger buffer.
+            // Copy, because the key is a slice of a larger buffer.
             let prefix =
                 |key: &Bytes| Bytes::copy_from_slice(&key[..key.len().min(FIRST_BYTES_MAX)]);
             part.first = first.map(prefix);

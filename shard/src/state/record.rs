@@ -1,5 +1,4 @@
-//! Records of the state machine beside those of users. Bytes are for ever: tags are never reused,
-//! and a test pins the encodings.
+//! The state machine's internal records. The encodings are permanent: tags are never reused, and a test pins the bytes.
 
 use bytes::Bytes;
 use caucus_api::shard::{Outcome, Put, Record};
@@ -9,16 +8,16 @@ use caucus_planted as planted;
 use prost::Message;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
-/// `record` of `keys::meta`: [`GroupRecord`].
+/// The `keys::meta` id of the [`GroupRecord`].
 pub(super) const META_GROUP: u8 = 16;
-/// `record` of `keys::meta`: [`PositionRecord`].
+/// The `keys::meta` id of the [`PositionRecord`].
 pub(super) const META_POSITION: u8 = 17;
-/// `record` of `keys::meta`: [`ArrivalsRecord`].
+/// The `keys::meta` id of the [`ArrivalsRecord`].
 pub(super) const META_ARRIVALS: u8 = 18;
-/// `record` of `keys::meta`: the progress of the conversion in `layout`.
+/// The `keys::meta` id of the conversion progress in `layout`.
 pub(super) const META_LAYOUT: u8 = 19;
 
-/// Of a record with its key that is hashed in one piece.
+/// The maximum size of a key and record that are copied and hashed in one piece.
 const COPIED_BYTES_MAX: usize = 1000;
 
 /// The group's identity; written by its first command.
@@ -43,7 +42,7 @@ pub(super) struct PositionRecord {
     /// The request floor.
     #[prost(uint64, tag = "2")]
     pub(super) floor: u64,
-    /// Replaced records are not kept up to this revision.
+    /// The compacted revision. Records replaced up to it are not retained.
     #[prost(uint64, tag = "3")]
     pub(super) compacted: u64,
     /// The sum of [`VnodeRecord::value_bytes`].
@@ -51,45 +50,45 @@ pub(super) struct PositionRecord {
     pub(super) value_bytes: u64,
 }
 
-/// The position of the state that a reader sees.
+/// Returns the position of the state that a reader sees.
 pub(super) fn position(
     reader: &dyn caucus_engine::Reader,
     storage: keys::StorageId,
 ) -> Result<PositionRecord, caucus_engine::Error> {
     let stored = reader.get(Space::State, &keys::meta(storage, META_POSITION))?;
     stored.map_or(Ok(PositionRecord::default()), |stored| {
-        PositionRecord::decode(stored).map_err(|_| corrupt("the position"))
+        PositionRecord::decode(stored).map_err(|_| corrupt("the position record"))
     })
 }
 
-/// One vnode that the group owns.
+/// The state of one vnode in the group.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct VnodeRecord {
-    /// Live keys.
+    /// The number of live keys.
     #[prost(uint64, tag = "1")]
     pub(super) keys: u64,
-    /// Sum over the live records of their 128-bit hashes, little endian.
+    /// The sum of the 128-bit hashes of the live records, little endian.
     #[prost(bytes = "vec", tag = "2")]
     pub(super) hash: Vec<u8>,
-    /// 1 owned, 2 arriving, 3 frozen, 4 left.
+    /// One of 1 (owned), 2 (arriving), 3 (frozen), 4 (left) and 5 (closed).
     #[prost(uint32, tag = "3")]
     pub(super) state: u32,
     /// The highest move id seen.
     #[prost(uint64, tag = "4")]
     pub(super) move_id: u64,
-    /// The packed bytes of the separately stored values of its live keys.
+    /// The packed size of the separately stored values of the vnode's live keys.
     #[prost(uint64, tag = "5")]
     pub(super) value_bytes: u64,
 }
 
-/// Vnode records that one round of applies changed, until they are written themselves.
+/// The vnode records that one apply round changed. Kept until the vnode records themselves are written.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct JournalRecord {
     #[prost(message, repeated, tag = "1")]
     pub(super) changes: Vec<VnodeChange>,
 }
 
-/// One vnode's record as of then.
+/// One vnode's record at the end of that round.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct VnodeChange {
     #[prost(uint32, tag = "1")]
@@ -100,16 +99,16 @@ pub(super) struct VnodeChange {
 
 /// [`VnodeRecord::state`] of a vnode that is served.
 pub(super) const OWNED: u32 = 1;
-/// Its content comes from another group.
+/// The vnode is being copied from another group.
 pub(super) const ARRIVING: u32 = 2;
-/// It stands still, to go to another group.
+/// The vnode is frozen for a move to another group.
 pub(super) const FROZEN: u32 = 3;
-/// It was here.
+/// The vnode has left this group.
 pub(super) const LEFT: u32 = 4;
-/// It stands still until there are other routing rules, whose version stands in the place of the move's number.
+/// The vnode is frozen until new routing rules take effect. `move_id` holds their version.
 pub(super) const CLOSED: u32 = 5;
 
-/// Moves that bring vnodes to the group.
+/// The incoming vnode moves of the group.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct ArrivalsRecord {
     #[prost(message, repeated, tag = "1")]
@@ -117,41 +116,41 @@ pub(super) struct ArrivalsRecord {
     /// The last move whose vnodes the group took.
     #[prost(uint64, tag = "2")]
     pub(super) taken: u64,
-    /// The last one whose vnodes it let go.
+    /// The last move whose vnodes the group dropped.
     #[prost(uint64, tag = "3")]
     pub(super) left: u64,
 }
 
-/// One of them.
+/// One incoming move.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Arrival {
     #[prost(uint64, tag = "1")]
     pub(super) number: u64,
-    /// Packed.
+    /// The packed vnode set.
     #[prost(bytes = "bytes", tag = "2")]
     pub(super) vnodes: Bytes,
-    /// Whose content counts.
+    /// The only sender whose content is accepted.
     #[prost(uint64, tag = "3")]
     pub(super) sender: u64,
-    /// The next part of it.
+    /// The number of the next expected part.
     #[prost(uint64, tag = "4")]
     pub(super) next: u64,
-    /// Nothing is missing.
+    /// Whether all parts have arrived.
     #[prost(bool, tag = "5")]
     pub(super) is_complete: bool,
-    /// The highest that came with it.
+    /// The highest compacted revision that came with the parts.
     #[prost(uint64, tag = "6")]
     pub(super) compacted: u64,
 }
 
-/// The ids that one log entry executed, with their outcomes.
+/// The request ids that one log entry executed, with their outcomes.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct DedupRecord {
     #[prost(message, repeated, tag = "1")]
     pub(super) items: Vec<DedupItem>,
 }
 
-/// One executed id.
+/// One executed request id.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct DedupItem {
     #[prost(fixed64, tag = "1")]
@@ -165,10 +164,10 @@ pub(super) struct DedupItem {
     pub(super) outcome: Outcome,
 }
 
-/// A request that a client named.
+/// The outcome of a request with an idempotency key.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct IdempotentRecord {
-    /// The home vnode: the name moves with it.
+    /// The home vnode: the record moves with it.
     #[prost(uint32, tag = "1")]
     pub(super) vnode: u32,
     #[prost(fixed64, tag = "2")]
@@ -182,12 +181,12 @@ pub(super) struct IdempotentRecord {
 pub(super) struct SessionRecord {
     #[prost(uint64, tag = "1")]
     pub(super) finished_below: u64,
-    /// The highest stamp seen with its progress.
+    /// The highest stamp reported with the session's progress.
     #[prost(uint64, tag = "2")]
     pub(super) stamp: u64,
 }
 
-/// The revision at which a record is created that was written at another one: the same.
+/// Returns the create revision of a record first written at `revision`. The two differ only under a planted bug.
 pub(super) fn created(revision: u64, lease: u64) -> u64 {
     match lease != 0 && planted::is(planted::TOKEN_BEGINS_ANEW) {
         true => revision % 1000 + 1,
@@ -195,22 +194,22 @@ pub(super) fn created(revision: u64, lease: u64) -> u64 {
     }
 }
 
-/// A record of the state that cannot be read.
+/// Returns the error for a state record that cannot be decoded.
 pub(super) fn corrupt(what: &str) -> caucus_engine::Error {
     caucus_engine::Error::Corruption {
-        context: format!("{what} of a group's state"),
+        context: format!("{what} in a group's state"),
     }
 }
 
-/// Decodes a whole user's record. For the stored form, see [`Stored`](super::values::Stored).
+/// Decodes a complete user record. For the stored form, see `StoredRecord` in `values`.
 pub(crate) fn decode(bytes: Bytes) -> Result<Record, caucus_engine::Error> {
     Record::decode(bytes).map_err(|_| corrupt("a record"))
 }
 
-/// The share of one live record in its vnode's hash.
+/// Returns the contribution of one live record to its vnode's hash.
 pub(crate) fn hash(key: &[u8], record: &[u8]) -> u128 {
     let parts = [&(key.len() as u32).to_le_bytes(), key, record];
-    // To copy a small one costs less than the state of a hash that takes pieces.
+    // Copying a small record costs less than setting up a streaming hasher.
     if key.len() + record.len() <= COPIED_BYTES_MAX {
         return xxh3_128(&parts.concat());
     }
@@ -219,7 +218,7 @@ pub(crate) fn hash(key: &[u8], record: &[u8]) -> u128 {
     hash.digest128()
 }
 
-/// The version of a key after a put: one more than before, unless it was restored.
+/// Returns the version of a key after a put: the previous version plus one, unless the put restores a version.
 pub(super) fn next_version(put: &Put, old: Option<u64>) -> u64 {
     match put.version {
         0 => old.map_or(1, |old| old.saturating_add(1)),
@@ -227,7 +226,7 @@ pub(super) fn next_version(put: &Put, old: Option<u64>) -> u64 {
     }
 }
 
-/// The record that a put makes.
+/// Builds the record that a put writes.
 pub(super) fn successor(put: Put, old: Option<&Record>, revision: u64) -> Record {
     let created = created(revision, put.lease);
     let znode = old.and_then(|old| old.znode.as_ref());
@@ -251,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn encodings_are_frozen() {
+    fn encodings_are_stable() {
         let position = PositionRecord {
             highest: 300,
             floor: 5,
@@ -315,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_is_that_of_the_pieces_at_each_size() {
+    fn one_shot_hash_matches_streaming_hash_at_every_size() {
         for size in 0..COPIED_BYTES_MAX + 10 {
             let record: Vec<u8> = (0..size).map(|at| at as u8).collect();
             let mut pieces = Xxh3::new();

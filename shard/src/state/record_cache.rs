@@ -1,12 +1,11 @@
-//! Records that were used last, as far as an overwrite needs them.
+//! The write cache: recently used records, as far as an overwrite needs them.
 //!
-//! A write needs the revisions of the record that it replaces and its share of the vnode's hash, and its
-//! bytes go into the history. To look these up in the engine costs as much as to write the new record;
-//! most writes are of keys written not long before. Derived from the engine: what it says is never
-//! different, so that it makes no difference to the state what a replica happens to remember.
+//! A write needs the revisions and hash of the record that it replaces, and moves its bytes into the history. An engine
+//! lookup costs as much as writing the new record, and most writes are to recently written keys. The cache always
+//! agrees with the engine, so its contents do not affect the replicated state.
 //!
-//! Two generations instead of an exact order of use: a hit in the older one moves to the younger, and
-//! when that is full the older one goes.
+//! Two generations approximate LRU: a hit in the old generation moves to the young one, and when the young one is full,
+//! the old one is evicted.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -17,11 +16,11 @@ use foldhash::HashMap;
 
 use super::directories::Directories;
 
-/// Keys of one generation.
+/// The maximum number of keys per generation.
 const GENERATION_KEYS_MAX: usize = 8192;
-/// Bytes of records that one generation keeps; above it only heads of records are remembered.
+/// The maximum bytes of records per generation. Beyond this limit only heads are cached.
 const GENERATION_BYTES_MAX: usize = 1 << 20;
-/// A larger record is read from the engine again.
+/// Only the head of a larger record is cached.
 const RECORD_BYTES_MAX: usize = 1024;
 
 /// A live record without its value.
@@ -31,25 +30,25 @@ pub(super) struct Head {
     pub(super) mod_revision: u64,
     pub(super) version: u64,
     pub(super) lease: u64,
-    /// The record's share of its vnode's hash.
+    /// The record's contribution to its vnode's hash.
     pub(super) hash: u128,
     /// The size of its separately stored value; 0 for an inline record.
     pub(super) packed_bytes: u32,
 }
 
-/// A live record, as far as it is remembered.
+/// The cached part of a live record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CachedRecord {
     pub(super) head: Head,
-    /// Its bytes as the engine has them, if it is small.
+    /// The stored form, if the record is small.
     pub(super) stored: Option<Bytes>,
 }
 
 #[derive(Default)]
 struct Generation {
-    /// `None`: there is no such key.
+    /// A `None` value means that the key does not exist.
     keys: HashMap<Box<[u8]>, Option<CachedRecord>>,
-    /// Bytes of the records in it.
+    /// The total size of the cached records.
     bytes: usize,
 }
 
@@ -61,7 +60,7 @@ impl Generation {
     }
 }
 
-/// Takes the bytes of a record into the account of a generation, or out of the record.
+/// Charges a record's bytes to a generation, or drops the bytes from the entry if they do not fit.
 fn admit(bytes: &mut usize, known: &mut Option<CachedRecord>) {
     let size = size(known);
     if size <= RECORD_BYTES_MAX && *bytes + size <= GENERATION_BYTES_MAX {
@@ -76,36 +75,36 @@ fn size(known: &Option<CachedRecord>) -> usize {
     stored.map_or(0, Bytes::len)
 }
 
-/// The records of the keys used last.
+/// A cache of the records of recently used keys.
 #[derive(Default)]
 pub(crate) struct RecordCache {
     young: Generation,
     old: Generation,
-    /// Those who may only look remember what they found.
+    /// In a mutex, because readers with a shared reference also fill it.
     directories: Mutex<Directories>,
 }
 
 impl RecordCache {
     fn directories(&self) -> MutexGuard<'_, Directories> {
-        self.directories.lock().expect("no panic under this lock")
+        self.directories.lock().expect("the mutex is not poisoned")
     }
 
-    /// All that is in a directory, if that is remembered.
+    /// Returns the contents of a directory, if cached.
     pub(super) fn directory(&self, name: &[u8]) -> Option<BTreeMap<Bytes, Record>> {
         self.directories().get(name).cloned()
     }
 
-    /// Remembers what was found in a directory; `found` is all of it.
+    /// Caches a directory. `found` must be its complete contents.
     pub(super) fn keep_directory(&self, name: &[u8], found: &BTreeMap<Bytes, Record>) {
         self.directories().keep(name, found);
     }
 
-    /// For changes of what a directory is, not of records.
+    /// Clears the directory cache, for changes other than record writes, such as vnode moves.
     pub(super) fn forget_directories(&mut self) {
         self.directories = Mutex::default();
     }
 
-    /// The memory of a key.
+    /// Looks up a key and marks it as used.
     pub(super) fn get(&mut self, key: &[u8]) -> Option<Option<CachedRecord>> {
         if let Some(known) = self.young.keys.get(key) {
             return Some(known.clone());
@@ -115,17 +114,17 @@ impl RecordCache {
         Some(known)
     }
 
-    /// The same without a sign of use: for those who may only look.
+    /// Looks up a key without marking it as used.
     pub(super) fn peek(&self, key: &[u8]) -> Option<&Option<CachedRecord>> {
         self.young.keys.get(key).or_else(|| self.old.keys.get(key))
     }
 
-    /// Remembers a key as it is from now on.
+    /// Caches the new state of a key.
     pub(super) fn set(&mut self, key: &[u8], mut known: Option<CachedRecord>) {
         let directories = self.directories.get_mut();
         let stored = known.as_ref().map(|known| known.stored.as_ref());
         directories
-            .expect("no panic under this lock")
+            .expect("the mutex is not poisoned")
             .set(key, stored);
         if let Some(before) = self.young.keys.get_mut(key) {
             self.young.bytes -= size(before);
@@ -135,7 +134,7 @@ impl RecordCache {
         }
         let key = match self.old.remove(key) {
             Some((key, _)) => key,
-            // A copy: the request's buffer is much larger and would be held with it.
+            // Copy, because the slice would pin the much larger request buffer.
             None => key.into(),
         };
         self.insert(key, known);
@@ -180,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_head_set_is_remembered() {
+    fn get_returns_the_last_head_set() {
         let mut cache = RecordCache::default();
         assert_eq!(cache.get(b"a"), None);
         cache.set(b"a", Some(head(1)));
@@ -191,20 +190,23 @@ mod tests {
     }
 
     #[test]
-    fn a_look_tells_the_same_as_a_use_and_changes_nothing() {
+    fn peek_matches_get_without_promoting() {
         let mut cache = RecordCache::default();
         cache.set(b"a", Some(head(1)));
         for number in 0..GENERATION_KEYS_MAX {
             cache.set(&key(number), None);
         }
         assert_eq!(cache.peek(b"a"), Some(&Some(head(1))));
-        assert!(cache.old.keys.contains_key(&b"a"[..]), "it stays there");
+        assert!(
+            cache.old.keys.contains_key(&b"a"[..]),
+            "the key must stay in the old generation"
+        );
         assert_eq!(cache.peek(&key(0)), Some(&None));
         assert_eq!(cache.peek(b"unknown"), None);
     }
 
     #[test]
-    fn heads_of_used_keys_stay_and_the_others_go() {
+    fn used_keys_stay_and_unused_keys_are_evicted() {
         let mut cache = RecordCache::default();
         cache.set(b"used", Some(head(1)));
         cache.set(b"unused", Some(head(2)));
@@ -226,7 +228,7 @@ mod tests {
         }
         assert!(
             cache.old.keys.contains_key(&b"a"[..]),
-            "it is in the older one"
+            "the key must be in the old generation"
         );
         cache.set(b"a", Some(head(2)));
         for number in 0..GENERATION_KEYS_MAX - 2 {
@@ -236,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn small_records_are_remembered_whole_within_the_budget() {
+    fn small_records_are_cached_whole_within_the_budget() {
         let mut cache = RecordCache::default();
         cache.set(b"large", Some(with(1, RECORD_BYTES_MAX + 1)));
         assert_eq!(cache.get(b"large"), Some(Some(head(1))));
@@ -253,6 +255,9 @@ mod tests {
         cache.set(&key(0), None);
         assert_eq!(cache.get(&key(0)), Some(None));
         let kept = cache.young.keys.values().map(size).sum::<usize>();
-        assert_eq!(cache.young.bytes, kept, "the account agrees");
+        assert_eq!(
+            cache.young.bytes, kept,
+            "the byte count must match the contents"
+        );
     }
 }

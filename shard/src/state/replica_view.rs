@@ -1,4 +1,4 @@
-//! The side of a group's state that readers see without asking the state machine.
+//! The part of a group's state that readers access without going through the state machine.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -18,11 +18,11 @@ use crate::load::Load;
 use crate::watch::Feed;
 use crate::write::idempotency_clock::IdempotencyKeys;
 
-/// The read side of one replica. Written by its state machine only, after the engine has what it says.
+/// The read side of one replica. Only the state machine writes it, after the changes have reached the engine.
 #[derive(Debug, Default)]
 pub struct ReplicaView {
     scope: ArcSwap<Scope>,
-    /// Of the state that all this was read from; 0: of none yet.
+    /// The storage that this view was loaded from; 0 before the first load.
     storage: AtomicU32,
     highest: AtomicU64,
     compacted: AtomicU64,
@@ -32,9 +32,9 @@ pub struct ReplicaView {
     feed: Feed,
     records: KnownRecords,
     hash: Mutex<Hashed>,
-    /// Never shrinks but when the state is read anew.
+    /// Shrinks only when the state is reloaded.
     occupied: Mutex<Arc<VnodeSet>>,
-    /// The last move by which the group got vnodes.
+    /// The last move in which the group gained vnodes.
     taken: AtomicU64,
     moves: Mutex<MovesHere>,
     load: Load,
@@ -42,35 +42,35 @@ pub struct ReplicaView {
     value_bytes: Mutex<HashMap<Vnode, u64>>,
 }
 
-/// The moves that a group has a part in.
+/// The moves that a group takes part in.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct MovesHere {
-    /// Those that bring it vnodes.
+    /// The incoming moves.
     pub(crate) arriving: Vec<u64>,
-    /// Vnodes that stand still, by their move.
+    /// The frozen vnodes, by move.
     pub(crate) frozen: BTreeMap<u64, VnodeSet>,
 }
 
-/// The keys of a group: changes with moves and rules, not with writes.
+/// The key space of a group. It changes with moves and routing rules, not with writes.
 #[derive(Debug, Default)]
 pub struct Scope {
-    /// The way from keys to vnodes; `None` before the group's first command.
+    /// The mapping from keys to vnodes; `None` before the group's first command.
     pub routing: Option<Routing>,
-    /// The vnodes that it owns.
+    /// The vnodes that the group owns.
     pub owned: VnodeSet,
 }
 
-/// The way from keys to vnodes.
+/// The mapping from keys to vnodes.
 #[derive(Debug, Clone)]
 pub struct Routing {
     /// The ring.
     pub ring: Arc<Ring>,
-    /// The rules.
+    /// The routing rules.
     pub rules: Arc<Rules>,
 }
 
 impl Scope {
-    /// The way from keys to vnodes, if a request was made under the same rules.
+    /// Returns the routing if the request was made under the same rules.
     pub(crate) fn routing(&self, rules_version: u64) -> Result<&Routing, Failure> {
         let routing = self.routing.as_ref().ok_or(Failure::Moved { epoch: 0 })?;
         match routing.rules.version() == rules_version {
@@ -79,7 +79,7 @@ impl Scope {
         }
     }
 
-    /// The vnode of a key, if it is this group's.
+    /// Returns the vnode of a key if this group owns it.
     pub(crate) fn vnode(&self, key: &[u8], rules_version: u64) -> Result<Vnode, Failure> {
         let vnode = self.routing(rules_version)?.vnode(key);
         match self.owned.contains(vnode) {
@@ -88,7 +88,7 @@ impl Scope {
         }
     }
 
-    /// The vnodes that a sender named, if all are this group's.
+    /// Returns the vnodes in a request if this group owns all of them.
     pub(crate) fn vnodes(&self, packed: &[u8], rules_version: u64) -> Result<VnodeSet, Failure> {
         let asked =
             VnodeSet::from_packed(packed).map_err(|error| Failure::Invalid(error.to_string()))?;
@@ -101,12 +101,12 @@ impl Scope {
 }
 
 impl Routing {
-    /// The vnode that a key is in.
+    /// Returns the vnode of a key.
     pub(crate) fn vnode(&self, key: &[u8]) -> Vnode {
         self.ring.vnode(self.rules.routing_key(key))
     }
 
-    /// The home of a request, given its smallest key or the name of its lease.
+    /// Returns the home vnode of a request, given its smallest key or its lease key.
     pub(crate) fn home_vnode(&self, key: &[u8]) -> Vnode {
         match parse_lease_key(key) {
             Some(lease) => self.ring.lease_vnode(lease),
@@ -115,26 +115,25 @@ impl Routing {
     }
 }
 
-/// A hash of the whole state, and where in the log it was taken.
+/// A hash of the whole state, with the log position at which it was taken.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Hashed {
     /// The log index.
     pub index: u64,
-    /// The term of the entry there.
+    /// The term of the entry at that index.
     pub term: u64,
     /// The hash.
     pub hash: u128,
 }
 
 impl ReplicaView {
-    /// The highest revision applied. Load it *before* reading data: what is read is then at or above
-    /// it.
+    /// Returns the highest applied revision. Load it *before* reading data, so that the data is at least that new.
     pub fn highest(&self) -> u64 {
         self.highest.load(Ordering::Acquire)
     }
 
-    /// The storage of the state that all this is about. A snapshot that takes its place is read a little later than
-    /// the view names it: until then the two differ.
+    /// Returns the storage that this view describes. After a snapshot is installed, the state view points to the new
+    /// storage slightly before this view is reloaded, and the two ids differ until then.
     pub(crate) fn storage(&self) -> keys::StorageId {
         self.storage.load(Ordering::Acquire)
     }
@@ -143,19 +142,19 @@ impl ReplicaView {
         self.storage.store(storage, Ordering::Release);
     }
 
-    /// The revision below which replaced records aren't kept: nothing below it can be read. Load it
-    /// *after* reading data of the past: if that lies below, it may be incomplete.
+    /// Returns the compacted revision, below which reads are impossible. Load it *after* reading history: data read
+    /// below it may be incomplete.
     pub fn compacted(&self) -> u64 {
         self.compacted.load(Ordering::Acquire)
     }
 
-    /// The requests that clients named and that are remembered.
+    /// Returns the count and time range of the retained idempotency keys.
     pub(crate) fn names(&self) -> IdempotencyKeys {
-        *self.names.lock().expect("no panic under this lock")
+        *self.names.lock().expect("the mutex is not poisoned")
     }
 
     pub(super) fn set_names(&self, names: IdempotencyKeys) {
-        *self.names.lock().expect("no panic under this lock") = names;
+        *self.names.lock().expect("the mutex is not poisoned") = names;
     }
 
     /// Whether the group stores large values separately: its conversion has started.
@@ -167,62 +166,65 @@ impl ReplicaView {
         self.separates_values.store(separates, Ordering::Release);
     }
 
-    /// For each vnode, the packed bytes of the separately stored values of its live keys.
+    /// Returns, for each vnode, the packed size of the separately stored values of its live keys.
     pub(crate) fn value_bytes(&self) -> std::sync::MutexGuard<'_, HashMap<Vnode, u64>> {
-        self.value_bytes.lock().expect("no panic under this lock")
+        self.value_bytes.lock().expect("the mutex is not poisoned")
     }
 
-    /// The requests for its keys.
+    /// Returns the group's request counters.
     pub(crate) fn load(&self) -> &Load {
         &self.load
     }
 
-    /// The changes.
+    /// Returns the change feed.
     pub(crate) fn feed(&self) -> &Feed {
         &self.feed
     }
 
-    /// The records that were read last.
+    /// Returns the read cache.
     pub(crate) fn records(&self) -> &KnownRecords {
         &self.records
     }
 
-    /// The transactions over groups that stand in the state.
+    /// Returns the prepared and decided cross-group transactions.
     pub(crate) fn prepared(&self) -> &PreparedTxns {
         &self.prepared
     }
 
-    /// The leases in the state, as of what is applied.
+    /// Returns the leases in the applied state.
     pub(crate) fn leases(&self) -> &LeaseTable {
         &self.leases
     }
 
-    /// The keys of the group.
+    /// Returns the key space of the group.
     pub fn scope(&self) -> arc_swap::Guard<Arc<Scope>> {
         self.scope.load()
     }
 
-    /// The last move by which the group got vnodes; 0: none.
+    /// Returns the last move in which the group gained vnodes, or 0 if none.
     pub(crate) fn taken(&self) -> u64 {
         self.taken.load(Ordering::Acquire)
     }
 
-    /// The moves that the group has a part in.
+    /// Returns the moves that the group takes part in.
     pub(crate) fn moves(&self) -> MovesHere {
-        self.moves.lock().expect("no panic under this lock").clone()
+        self.moves
+            .lock()
+            .expect("the mutex is not poisoned")
+            .clone()
     }
 
     pub(super) fn set_moves(&self, taken: u64, moves: MovesHere) {
         self.taken.store(taken, Ordering::Release);
-        *self.moves.lock().expect("no panic under this lock") = moves;
+        *self.moves.lock().expect("the mutex is not poisoned") = moves;
     }
 
-    /// The latest hash of the state.
+    /// Returns the latest hash of the state.
     pub fn hash(&self) -> Hashed {
-        *self.hash.lock().expect("no panic under this lock")
+        *self.hash.lock().expect("the mutex is not poisoned")
     }
 
-    /// The last entry that is applied.
+    /// Returns the log position of the last applied entry.
     pub(crate) fn position(&self) -> shard::Position {
         let Hashed { index, term, .. } = self.hash();
         shard::Position {
@@ -232,8 +234,8 @@ impl ReplicaView {
         }
     }
 
-    /// Vnodes that hold keys or did as far as that isn't compacted, and perhaps some more. Read it *after* taking an engine snapshot: it
-    /// is raised before the engine has what makes a vnode occupied.
+    /// Returns a superset of the vnodes that hold keys or uncompacted history. Call it *after* taking an engine
+    /// snapshot: a vnode is added before its data reaches the engine.
     pub fn occupied(&self) -> Arc<VnodeSet> {
         self.lock_occupied().clone()
     }
@@ -247,21 +249,21 @@ impl ReplicaView {
     }
 
     fn lock_occupied(&self) -> std::sync::MutexGuard<'_, Arc<VnodeSet>> {
-        self.occupied.lock().expect("no panic under this lock")
+        self.occupied.lock().expect("the mutex is not poisoned")
     }
 
     pub(super) fn set_scope(&self, scope: Scope) {
         self.scope.store(Arc::new(scope));
     }
 
-    /// Before anything that it allows to go has gone.
+    /// Publishes the compacted revision. Must be called before any record below it is removed.
     pub(super) fn set_compacted(&self, revision: u64) {
         self.compacted.store(revision, Ordering::Release);
     }
 
     pub(super) fn set_position(&self, at: Position, highest: u64, hash: u128) {
         self.highest.store(highest, Ordering::Release);
-        *self.hash.lock().expect("no panic under this lock") = Hashed {
+        *self.hash.lock().expect("the mutex is not poisoned") = Hashed {
             index: at.index,
             term: at.term,
             hash,

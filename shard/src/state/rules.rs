@@ -1,7 +1,8 @@
-//! Other routing rules for a group.
+//! Changes of a group's routing rules.
 //!
-//! A key is where the rules put it. Before others come into force, vnodes that may have keys whose place would change stand still
-//! in all groups, and nobody has such a key: so none is ever looked for in one place and written in another.
+//! The rules determine a key's vnode. Before new rules take effect, all groups freeze the vnodes that may hold keys
+//! that the rules would relocate, and verify that no such key exists. A key is therefore never written in one vnode and
+//! looked up in another.
 
 use std::sync::Arc;
 
@@ -16,11 +17,11 @@ use super::machine::{GroupState, routing};
 use super::record::{CLOSED, GroupRecord, META_GROUP, OWNED, corrupt};
 use super::{MoveStep, replica_view::Routing};
 
-/// Keys that are looked at: vnodes stand still meanwhile.
+/// The maximum number of keys to scan, because the vnodes are frozen during the scan.
 const LOOKED_MAX: usize = 100_000;
 
 impl GroupState {
-    /// Lets vnodes stand still until rules of a version are there. Those that came earlier have decided it.
+    /// Freezes vnodes until the rules of a version take effect. Rejected if that version is already in effect.
     pub(super) fn close(&mut self, close: &Close) -> MoveStep {
         let version = self.routing.as_ref().map(|known| known.rules.version());
         match (VnodeSet::from_packed(&close.vnodes), version) {
@@ -31,7 +32,7 @@ impl GroupState {
         }
     }
 
-    /// Puts newer rules in the place of the group's, and lets go on what has waited for them.
+    /// Installs newer rules and unfreezes the vnodes that were waiting for them.
     pub(super) fn set_rules(&mut self, txn: &mut Txn, encoded: &Bytes) -> Result<MoveStep, Error> {
         let place = keys::meta(txn.storage(), META_GROUP);
         let (Some(known), Some(stored)) = (self.routing.clone(), txn.get(&place)?) else {
@@ -61,11 +62,11 @@ impl GroupState {
     }
 }
 
-/// Where to look for keys whose place other rules would change.
+/// A search for keys that new routing rules would relocate.
 pub(crate) struct Search<'a> {
     pub(crate) reader: &'a dyn Reader,
     pub(crate) storage: keys::StorageId,
-    /// What was replaced up to here isn't kept any more.
+    /// The compacted revision. Records replaced up to it are not retained.
     pub(crate) compacted: u64,
     pub(crate) vnodes: &'a VnodeSet,
     pub(crate) rules: &'a Rules,
@@ -73,7 +74,8 @@ pub(crate) struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// The first key that is there, or was as far as that is kept. So many that they can't all be looked at count as one.
+    /// Returns the first such key in the current state or the retained history. If there are too many keys to scan, the
+    /// key at the limit counts as a match.
     pub(crate) fn first(&self) -> Result<Option<Bytes>, Error> {
         let mut looked = 0;
         for prefix in self.rules.changed(self.others) {
@@ -107,7 +109,7 @@ impl Search<'_> {
                     None => {
                         let past = keys::parse_history(self.storage, &stored);
                         let (_, key, until) = past.ok_or_else(|| corrupt("a key"))?;
-                        // A watch may begin at the very revision.
+                        // A watch may start at the compacted revision itself.
                         if until < self.compacted {
                             continue;
                         }

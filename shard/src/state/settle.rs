@@ -1,8 +1,8 @@
-//! The decision of a transaction over groups by a coordinator that hasn't prepared it: from format level 5 on.
+//! Decides a cross-group transaction in a coordinator that has not prepared it (format level 5 and later).
 //!
-//! All others are prepared, so what they have found holds until they hear how it ends. The coordinator's own keys are
-//! looked at, and changed, by this one entry, as those of a transaction of its group alone. What stays is the record of
-//! the decision, until all have confirmed it.
+//! All other participants are prepared, so their results stay valid until they learn the outcome. This one entry
+//! evaluates and changes the coordinator's own keys, like a single-group transaction. Only the decision record remains,
+//! until all participants have confirmed it.
 
 use caucus_api::shard::{PreparedTxn, Settle, Write};
 use caucus_engine::Error;
@@ -55,7 +55,7 @@ impl GroupState {
         let decided = PreparedTxn {
             id: write.id,
             key: write.key.clone(),
-            // Whoever ends it needs to know the others, and not what they do.
+            // Finishing the transaction requires the participants, not their operations.
             prepare: Some(txn::without_tree(prepare)),
             attempt: prepare.attempt,
             priority: prepare.priority,

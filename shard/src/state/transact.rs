@@ -1,14 +1,14 @@
-//! Transactions as commands: in one group, or step by step over several (protocols.md §6).
+//! Applies transactions, either in a single group or in steps across groups (protocols.md §6).
 //!
 //! ```text
 //!  coordinator   Prepare ───────────────▶ Decide (and commit) ──────────▶ Forget
-//!                   │ attempt = its revision     ▲ all said yes   │           ▲ all confirmed
+//!                   │ attempt = its revision     ▲ all voted yes  │           ▲ all confirmed
 //!  participant      └──▶ Prepare ────────────────┘                └▶ Commit ──┘
 //! ```
 //!
-//! The coordinator's own Prepare comes first and its revision names the attempt; Decide is applied only
-//! while exactly that Prepare stands. So "no record in the coordinator" means aborted, and nothing has to
-//! be remembered of what was aborted. From format level 5 on the coordinator prepares nothing: `settle`.
+//! The coordinator prepares first, and the revision of that Prepare is the attempt id. Decide applies only while
+//! exactly that Prepare is in the state. A missing record in the coordinator therefore means aborted (presumed abort),
+//! and aborts need no record. From format level 5, the coordinator does not prepare; see `settle`.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -29,17 +29,17 @@ use super::replica_view::Routing;
 use super::txn::{self, LocalStore, ReadWriteSet, Trouble, View};
 use super::versions::ReadAt;
 
-/// Transactions over groups that one group holds at a time.
+/// The maximum number of cross-group transactions that a group holds at a time.
 const ATTEMPTS_MAX: usize = 4096;
 
-/// The changes of a transaction in a view.
+/// The buffered writes of a transaction.
 pub(super) struct Written {
     keys: BTreeMap<Bytes, Option<api::Record>>,
     leases: LeaseChanges,
 }
 
 impl GroupState {
-    /// A transaction of this group alone.
+    /// Executes a single-group transaction.
     pub(super) fn transact(
         &mut self,
         txn: &mut Txn,
@@ -63,7 +63,7 @@ impl GroupState {
         Ok(verdict)
     }
 
-    /// A transaction that the leader makes by itself.
+    /// Executes an internal transaction of the leader, without de-duplication.
     pub(super) fn own(
         &mut self,
         txn: &mut Txn,
@@ -77,8 +77,8 @@ impl GroupState {
         }
     }
 
-    /// The vnodes of a transaction, all of which are this group's. The sender's key is one of them: it may
-    /// only be there to find the group.
+    /// Returns the vnodes of a transaction if this group owns all of them. The group must also own the write's key,
+    /// which may serve only for routing.
     fn place(&self, write: &Write, tree: &api::Txn) -> Result<(Routing, VnodeSet), Refusal> {
         let routing = self.routing.clone().ok_or(Refusal::Moved)?;
         if write.rules_version != routing.rules.version() {
@@ -95,7 +95,7 @@ impl GroupState {
         }
     }
 
-    /// [`lacks_lease`](Self::lacks_lease) for all puts of a transaction.
+    /// Applies [`lacks_lease`](Self::lacks_lease) to all puts of a transaction.
     pub(super) fn lacks_leases(&self, tree: &api::Txn, routing: &Routing) -> Option<Refusal> {
         txn::attaching(tree).find_map(|put| self.lacks_lease(routing, put))
     }
@@ -132,7 +132,8 @@ impl GroupState {
         }))
     }
 
-    /// The reason why a transaction can't be executed as of a revision. `set` isn't asked for while nothing is locked.
+    /// Returns the reason why a transaction cannot execute at a revision, if any. `set` is not called while no locks
+    /// are held.
     pub(super) fn is_in_the_way<S: Borrow<ReadWriteSet>>(
         &self,
         set: impl FnOnce() -> S,
@@ -158,8 +159,8 @@ impl GroupState {
         Ok(())
     }
 
-    /// The way of a transaction, this group's part of its answers, and what it changes here. `others`: what the groups
-    /// have found that have a part in it too.
+    /// Evaluates a transaction. Returns its path, this group's share of the responses, and its local writes. `others`
+    /// holds the results of the other participants.
     pub(super) fn evaluate(
         &self,
         txn: &Txn,
@@ -224,7 +225,7 @@ impl GroupState {
         }
     }
 
-    /// This group's part of a transaction over groups: its vnodes, all of which are this group's.
+    /// Returns this group's share of a cross-group transaction, if the group owns all vnodes of that share.
     pub(super) fn part_of<'p>(
         &self,
         write: &Write,
@@ -242,7 +243,7 @@ impl GroupState {
         }
     }
 
-    /// Locks this group's part of a transaction over groups, and says what its compares find.
+    /// Locks this group's share of a cross-group transaction and returns the results of its compares.
     pub(super) fn prepare(
         &mut self,
         txn: &mut Txn,
@@ -300,7 +301,7 @@ impl GroupState {
         })
     }
 
-    /// The reason why a transaction can't be prepared now that doesn't stand here yet.
+    /// Returns the verdict that prevents a new attempt from being prepared, if any.
     fn hinders(
         &self,
         write: &Write,
@@ -338,13 +339,13 @@ impl GroupState {
             compared: txn::survey(tree, &view)?,
             problems: match self.is_asked {
                 true => txn::troubles(tree, &mut view)?,
-                // They are for whoever decides.
+                // Only the deciding coordinator needs the problems.
                 false => Vec::new(),
             },
         })
     }
 
-    /// The point of no return: this revision is the transaction's.
+    /// The commit point: the transaction commits at this revision.
     pub(super) fn decide(
         &mut self,
         txn: &mut Txn,
@@ -370,9 +371,9 @@ impl GroupState {
         let id = attempt.id.unwrap_or_default();
         let seen = self.seen(&id, attempt.fingerprint);
         if seen.is_some() {
-            // Executed in another way since it was prepared, or given up by its session: an id executes
-            // once, and what is remembered of it is the same after a restart. The driver begins anew,
-            // and is told.
+            // Since the Prepare, the request was executed by another attempt or abandoned by its session. An id
+            // executes once, and its recorded outcome must be the same after a restart. The driver retries and then
+            // receives that outcome.
             self.attempts.remove(txn, decide.attempt);
             return Ok(Verdict::Refused(Refusal::Aborted));
         }
@@ -398,8 +399,8 @@ impl GroupState {
         prepare.is_some_and(|prepare| prepare.coordinator == self.group)
     }
 
-    /// Executes this group's part of what was decided elsewhere. Its keys are locked, so its revision
-    /// may lie below what was applied meanwhile.
+    /// Commits this group's share of a transaction that another group decided. Its keys are locked, so its revision may
+    /// be below revisions applied in the meantime.
     pub(super) fn commit(&mut self, txn: &mut Txn, commit: &Commit) -> Result<Verdict, Error> {
         let Some(attempt) = self.attempts.get(commit.attempt).cloned() else {
             return Ok(Verdict::Committed {
@@ -411,8 +412,8 @@ impl GroupState {
         if self.coordinates(&attempt) {
             return Ok(Verdict::Refused(Refusal::Malformed));
         }
-        // A commit's revision is granted after the last Prepare was applied, so it lies above all that this group had
-        // applied then. Where it doesn't, a copy of the Prepare was under way until the commit had been executed.
+        // A commit revision is granted after the last Prepare was applied, so it is above everything this group had
+        // applied by then. Otherwise this Prepare is a delayed duplicate that arrived after the commit.
         if commit.revision <= attempt.floor {
             self.attempts.remove(txn, commit.attempt);
             return Ok(Verdict::Committed {
@@ -431,7 +432,7 @@ impl GroupState {
         })
     }
 
-    /// Executes this group's part; its answers, unless one can't be had any more.
+    /// Executes this group's share. Returns its responses, or `None` if one is no longer available.
     fn execute(
         &mut self,
         txn: &mut Txn,
@@ -456,7 +457,7 @@ impl GroupState {
         Ok(answers)
     }
 
-    /// Drops an attempt that isn't decided.
+    /// Aborts an undecided attempt.
     pub(super) fn abort(&mut self, txn: &mut Txn, attempt: u64) -> Verdict {
         match self.attempts.get(attempt) {
             Some(decided) if decided.revision > 0 => Verdict::Committed {

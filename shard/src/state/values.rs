@@ -59,7 +59,7 @@ pub(crate) fn is_head(stored: &[u8]) -> bool {
     stored.first() == Some(&HEAD_MARK)
 }
 
-/// The head of a record whose value packs to `packed_bytes`. `hash`: [`record::hash`] of the whole record.
+/// Builds the head of a record whose value packs to `packed_bytes`. `hash` is the [`record::hash`] of the whole record.
 pub(crate) fn head(record: &Record, packed_bytes: usize, hash: u128) -> Bytes {
     let bare = Record {
         value: Bytes::new(),
@@ -110,7 +110,7 @@ impl Stored {
         self.separate.is_some()
     }
 
-    /// The size of the value, wherever it is stored.
+    /// Returns the size of the value, wherever it is stored.
     pub(crate) fn value_bytes(&self) -> usize {
         match self.separate {
             Some((_, value)) => value.bytes as usize,
@@ -118,12 +118,12 @@ impl Stored {
         }
     }
 
-    /// The size of the separately stored value; 0 for an inline record.
+    /// Returns the size of the separately stored value, or 0 for an inline record.
     pub(crate) fn packed_bytes(&self) -> u32 {
         self.separate.map_or(0, |(_, value)| value.packed_bytes)
     }
 
-    /// [`record::hash`] of the whole record.
+    /// Returns the [`record::hash`] of the whole record.
     pub(crate) fn hash(&self, key: &[u8]) -> u128 {
         match self.separate {
             Some((_, value)) => value.hash,
@@ -131,14 +131,15 @@ impl Stored {
         }
     }
 
-    /// The engine key of the separately stored value.
+    /// Returns the engine key of the separately stored value.
     pub(crate) fn value_key(&self, storage: keys::StorageId, key: &[u8]) -> Option<Bytes> {
         let (vnode, _) = self.separate?;
         Some(keys::value(storage, vnode.0, key, self.record.mod_revision))
     }
 
-    /// The separately stored value, still packed. Only a reader without a snapshot can find it missing in an intact store, if
-    /// the vnode or the whole state is removed between the two lookups; its request is then retried.
+    /// Returns the separately stored value, still packed. In an intact store the value can be missing only for a reader
+    /// without a snapshot, if the vnode or the whole state is removed between the two lookups. Its request is then
+    /// retried.
     pub(crate) fn packed(
         &self,
         reader: &dyn Reader,
@@ -152,7 +153,7 @@ impl Stored {
         packed.map(Some).ok_or_else(|| corrupt("a missing value"))
     }
 
-    /// The whole record.
+    /// Loads the whole record, including a separately stored value.
     pub(crate) fn load(
         mut self,
         reader: &dyn Reader,
@@ -167,7 +168,7 @@ impl Stored {
     }
 }
 
-/// The encoding of the whole record that a stored form stands for.
+/// Returns the encoded whole record for a stored form.
 pub(crate) fn encoded(
     reader: &dyn Reader,
     storage: keys::StorageId,
@@ -188,7 +189,7 @@ pub(crate) struct Summary {
     pub(crate) value_bytes: u64,
 }
 
-/// Reads a stored form without allocating.
+/// Summarizes a stored form without allocating.
 pub(crate) fn summary(stored: &[u8]) -> Result<Summary, Error> {
     let (value, encoded) = parse(stored)?;
     let mut summary = summarize(encoded).ok_or_else(|| corrupt("a record"))?;
@@ -226,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_encoding_of_a_head_is_frozen() {
+    fn head_encoding_is_stable() {
         let record = Record {
             mod_revision: 9,
             value: vec![7; 0x0102].into(),
@@ -235,7 +236,10 @@ mod tests {
         let head = head(&record, 0x0304, 0x0506);
         let expected = [&[0, 0, 0, 1, 2, 0, 0, 3, 4][..], &[0; 14], &[5, 6, 16, 9]].concat();
         assert_eq!(head, expected);
-        assert!(record::decode(head.clone()).is_err(), "an older release");
+        assert!(
+            record::decode(head.clone()).is_err(),
+            "an older release must reject a head"
+        );
         let stored = Stored::decode(Vnode(3), head).unwrap();
         let key = b"\0\0\0\x01\x0e\0\x03a\0\x01\0\0\0\0\0\0\0\x09";
         assert_eq!(stored.value_key(1, b"a").unwrap(), key[..]);

@@ -1,15 +1,15 @@
-//! Reading the records of a group as they are, or as they were at a revision.
+//! Reads the records of a group, currently or at a revision.
 //!
 //! ```text
 //!  CURRENT  key            ▶ record                      valid from its mod_revision on
 //!  HISTORY  key | until    ▶ record                      valid from its mod_revision to before `until`
 //! ```
 //!
-//! A record that is replaced or deleted at revision r moves to HISTORY under `until` = r. So at any
-//! revision at most one record of a key is valid: the current one, or else the first in HISTORY whose
-//! `until` lies above. There are no tombstones, the current value costs one lookup, and compaction at c
-//! drops what has `until` ≤ c, each record for itself. (Valid time as two ends of an interval: Snodgrass,
-//! The Temporal Query Language TQuel, 1987.) A large value is stored apart from its record: see `values`.
+//! A record that is replaced or deleted at revision r moves to HISTORY with `until` = r. At most one record of a key is
+//! therefore valid at any revision: the current one, or else the first in HISTORY whose `until` is higher. There are no
+//! tombstones, the current value costs one lookup, and compaction at c drops each record with `until` ≤ c
+//! independently. (Valid-time intervals follow Snodgrass, The Temporal Query Language TQuel, 1987.) A large value is
+//! stored separately from its record; see `values`.
 
 use std::ops::Range;
 
@@ -22,17 +22,17 @@ use super::range_scan::successor;
 use super::record::corrupt;
 use super::values::Stored;
 
-/// As of when something is read.
+/// The point in time of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReadAt {
-    /// As it is.
+    /// The current state.
     Now,
-    /// As it was at a revision; nothing needed for that may have been compacted.
+    /// The state at a revision, which must not be compacted.
     Revision(u64),
 }
 
 impl ReadAt {
-    /// Whether a record that was written at a revision had begun by then.
+    /// Whether a record written at `mod_revision` already existed at this point.
     pub(super) fn shows(self, mod_revision: u64) -> bool {
         match self {
             ReadAt::Now => true,
@@ -59,7 +59,7 @@ impl Needs {
     }
 }
 
-/// The record of a key.
+/// Returns the record of a key.
 pub(crate) fn get(
     reader: &dyn Reader,
     storage: keys::StorageId,
@@ -71,7 +71,7 @@ pub(crate) fn get(
     Ok(found.map(|found| found.record))
 }
 
-/// Like [`find`], and the result is a whole record if the value is needed.
+/// Like [`find`], but loads the whole record if the value is needed.
 pub(crate) fn read(
     reader: &dyn Reader,
     (storage, vnode): (keys::StorageId, Vnode),
@@ -113,8 +113,8 @@ pub(crate) fn find(
     Ok(when.shows(stored.record.mod_revision).then_some(stored))
 }
 
-/// The changes of a key between two revisions, the upper one first, newest first, as far as they are
-/// not compacted at the lower one; as many as fit on a page, and whether there are more.
+/// Returns one page of a key's changes, newest first, and whether there are more. `between` runs from the exclusive
+/// upper revision down to the compacted revision.
 pub(crate) fn changes(
     reader: &dyn Reader,
     storage: keys::StorageId,
@@ -126,7 +126,7 @@ pub(crate) fn changes(
     let (below, compacted) = (between.start, between.end);
     let mut changes: Vec<KeyChange> = Vec::new();
     let (mut bytes, mut more) = (0, false);
-    // Where the record above begins: one that ends earlier was deleted.
+    // The start revision of the next newer record. A record that ends before it was deleted.
     let mut above = None;
     // Returns whether the page is full.
     let mut add = |stored: Option<Stored>, revision: u64| {
@@ -174,6 +174,6 @@ pub(crate) fn changes(
 
 fn until(storage: keys::StorageId, key: &[u8]) -> Result<u64, Error> {
     let (_, _, until) =
-        keys::parse_history(storage, key).ok_or_else(|| corrupt("the key of a past record"))?;
+        keys::parse_history(storage, key).ok_or_else(|| corrupt("the key of a history record"))?;
     Ok(until)
 }

@@ -1,4 +1,4 @@
-//! The changes of a write: a record, the history behind it, its vnode.
+//! The effects of a write on a record, its history and its vnode.
 
 use std::collections::BTreeMap;
 
@@ -21,21 +21,21 @@ use super::txn::znode::is_kept;
 use super::values::{self, SEPARATE_BYTES_MIN, Stored};
 use crate::watch::Change;
 
-/// The things that a write changes.
+/// The state that a write changes.
 pub(super) struct Effects<'a> {
     pub(super) txn: &'a mut Txn,
     pub(super) vnodes: &'a mut Ownership,
     pub(super) cache: &'a mut RecordCache,
     pub(super) published: &'a ReplicaView,
     pub(super) packed: &'a PackedValues,
-    /// The changes of this round of applies.
+    /// The changes of this apply round.
     pub(super) changes: &'a mut Vec<Change>,
-    /// Bytes that this entry has put into the history.
+    /// The bytes that this entry has moved into the history.
     pub(super) replaced: &'a mut usize,
 }
 
 impl Effects<'_> {
-    /// Executes a write at `revision`. `lease_grant`: when the lease was granted that it names.
+    /// Executes a write at `revision`. `lease_grant` is the grant revision of the write's lease.
     pub(super) fn execute(
         &mut self,
         vnode: Vnode,
@@ -90,7 +90,7 @@ impl Effects<'_> {
         }
     }
 
-    /// Whether a write is of a key in a tree of nodes, where only its clients may do that.
+    /// Whether a write targets a key in a znode tree in a way that is reserved for ZooKeeper clients.
     pub(super) fn is_kept(
         &mut self,
         vnode: Vnode,
@@ -114,7 +114,7 @@ impl Effects<'_> {
         Ok(!is_free && is_kept(&write.key, get)?)
     }
 
-    /// All fields of a cached record, except for a separately stored value.
+    /// Returns all fields of a cached record, except for a separately stored value.
     fn record(
         &self,
         vnode: Vnode,
@@ -129,7 +129,7 @@ impl Effects<'_> {
         without_value(vnode, stored)
     }
 
-    /// Puts what a transaction has written in the place of what was there.
+    /// Installs the buffered writes of a transaction.
     pub(super) fn install_all(
         &mut self,
         routing: &Routing,
@@ -147,7 +147,7 @@ impl Effects<'_> {
         Ok(())
     }
 
-    /// Replaces the record of a key at its place; the old one goes into the history.
+    /// Replaces the record of a key and moves the old record into the history.
     fn install(
         &mut self,
         (vnode, key, at): (Vnode, &Bytes, Bytes),
@@ -176,7 +176,7 @@ impl Effects<'_> {
         let encoded = new.map(|new| Bytes::from(new.encode_to_vec()));
         self.changes.push(Change {
             revision,
-            // A copy: the request's buffer is much larger and would be held with it.
+            // Copy, because the slice would pin the much larger request buffer.
             key: Bytes::copy_from_slice(key),
             vnode,
             record: encoded.clone(),
@@ -279,7 +279,7 @@ impl Effects<'_> {
         stored: &Bytes,
         packed: &Bytes,
     ) -> Result<NewRecord, caucus_engine::Error> {
-        // A copy: the entry's buffer is much larger and would be held with it.
+        // Copy, because the slice would pin the much larger entry buffer.
         let stored = Bytes::copy_from_slice(stored);
         let decoded = Stored::decode(vnode, stored.clone())?;
         let Some(at) = decoded.value_key(self.txn.storage(), key) else {
@@ -293,7 +293,7 @@ impl Effects<'_> {
         Ok((head, stored))
     }
 
-    /// Keeps the index of the keys of leases.
+    /// Maintains the index of keys attached to leases.
     fn attach(&mut self, key: &[u8], old: u64, new: u64) {
         if old == new {
             return;
@@ -309,7 +309,7 @@ impl Effects<'_> {
         }
     }
 
-    /// Makes true what a transaction has done to leases.
+    /// Installs the lease changes of a transaction.
     pub(super) fn install_leases(&mut self, routing: &Routing, changes: LeaseChanges) {
         let storage = self.txn.storage();
         let table = self.published.leases();
@@ -319,7 +319,7 @@ impl Effects<'_> {
             let stored = lease
                 .as_ref()
                 .map(|lease| Bytes::from(lease.encode_to_vec()));
-            // Without the storage id: that is this node's own, and the hash is the same on all.
+            // Exclude the storage id, which is local to this node: the hash must be equal on all replicas.
             let name = &at[size_of_val(&storage)..];
             let share = |stored: &Bytes| record::hash(name, stored);
             let new = stored.as_ref().map_or(0, share);

@@ -1,4 +1,4 @@
-//! Answers when time runs out, and whether the write may have happened.
+//! Tests of deadline failures, and of whether they report the outcome of a write as unknown.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ fn soon(request: Request) -> Request {
     }
 }
 
-/// Asks that are given up fast.
+/// Returns options with a short oracle timeout.
 fn hasty() -> Options {
     Options {
         ask_timeout: Duration::from_millis(5),
@@ -26,12 +26,14 @@ fn hasty() -> Options {
 }
 
 #[tokio::test]
-async fn a_read_that_waits_too_long() {
+async fn blocked_read_fails_at_its_deadline() {
     let mut cluster = Cluster::one().await;
     let key = cluster.key(1, 0);
     cluster.oracle.set(Answering::Hold);
     let write = cluster.send(1, cluster.put(&key, "x"));
-    let ask = within("an ask", cluster.asks.recv()).await.unwrap();
+    let ask = within("an oracle request", cluster.asks.recv())
+        .await
+        .unwrap();
     let late = cluster.send(1, soon(cluster.get(&key))).reply().await;
     assert_eq!(failure(late), Failure::Deadline { unknown: false });
     ask.grant();
@@ -40,14 +42,16 @@ async fn a_read_that_waits_too_long() {
 }
 
 #[tokio::test]
-async fn a_write_that_was_never_sequenced_did_not_happen() {
+async fn write_that_expires_in_the_queue_is_not_applied() {
     let mut cluster = Cluster::one().await;
     let (key, queued) = (cluster.key(1, 0), cluster.key(1, 1));
     cluster.oracle.set(Answering::Hold);
     let first = cluster.send(1, cluster.put(&key, "x"));
-    let ask = within("an ask", cluster.asks.recv()).await.unwrap();
+    let ask = within("an oracle request", cluster.asks.recv())
+        .await
+        .unwrap();
     let late = cluster.send(1, soon(cluster.put(&queued, "x")));
-    // Time is what this is about: the deadline has to pass.
+    // The sleep is required: the deadline must pass.
     tokio::time::sleep(Duration::from_millis(40)).await;
     cluster.oracle.set(Answering::Grant);
     ask.grant();
@@ -59,12 +63,12 @@ async fn a_write_that_was_never_sequenced_did_not_happen() {
 }
 
 #[tokio::test]
-async fn without_revisions_writes_fail_for_certain_and_reads_go_on() {
+async fn without_revisions_writes_fail_definitely_and_reads_continue() {
     let cluster = Cluster::start(1, hasty()).await;
     let key = cluster.key(1, 0);
     outcome(cluster.ask(cluster.put(&key, "before")).await);
     cluster.oracle.set(Answering::Refuse);
-    // Its turn may come by itself, so it is the first.
+    // Send this write first, because it may form a batch of its own.
     let refused = cluster.send(1, soon(cluster.put(&key, "x")));
     let patient = cluster.send(1, cluster.put(&cluster.key(1, 1), "later"));
     let refused = failure(refused.reply().await);
@@ -72,10 +76,10 @@ async fn without_revisions_writes_fail_for_certain_and_reads_go_on() {
         matches!(&refused, Failure::Unavailable { unknown: false, reason } if reason.contains("placement")),
         "{refused:?}"
     );
-    until("more asks", || cluster.oracle.refused() > 5).await;
+    until("more oracle requests", || cluster.oracle.refused() > 5).await;
     let read = cluster.ask(cluster.get(&key)).await;
     assert_eq!(value(read).as_deref(), Some(&b"before"[..]));
-    // Who has time gets through when the oracle is back.
+    // A write with a long deadline succeeds once the oracle is back.
     cluster.oracle.set(Answering::Grant);
     outcome(patient.reply().await);
     outcome(cluster.ask(cluster.put(&key, "after")).await);
@@ -83,8 +87,8 @@ async fn without_revisions_writes_fail_for_certain_and_reads_go_on() {
 }
 
 #[tokio::test]
-async fn each_of_a_batch_has_its_own_deadline() {
-    // The first ask must last until it is granted: a new one would be refused, with the others behind it.
+async fn each_write_in_a_batch_has_its_own_deadline() {
+    // The first oracle request must not time out: its retry would be rejected and block the other writes.
     let options = Options {
         ask_timeout: Duration::from_secs(2),
         ..Options::default()
@@ -92,8 +96,10 @@ async fn each_of_a_batch_has_its_own_deadline() {
     let mut cluster = Cluster::start(1, options).await;
     cluster.oracle.set(Answering::Hold);
     let first = cluster.send(1, cluster.put(&cluster.key(1, 0), "x"));
-    let ask = within("an ask", cluster.asks.recv()).await.unwrap();
-    // These gather while the first one is asked for.
+    let ask = within("an oracle request", cluster.asks.recv())
+        .await
+        .unwrap();
+    // These writes queue up while the first one waits for its revision.
     cluster.oracle.set(Answering::Refuse);
     let late = cluster.send(1, soon(cluster.put(&cluster.key(1, 1), "x")));
     let live = cluster.send(1, cluster.put(&cluster.key(1, 2), "x"));
@@ -108,8 +114,8 @@ async fn each_of_a_batch_has_its_own_deadline() {
 }
 
 #[tokio::test]
-async fn a_write_that_was_proposed_may_have_happened() {
-    // The second entry doesn't wait for the first.
+async fn proposed_write_that_times_out_has_an_unknown_outcome() {
+    // The second entry does not wait for the first.
     let options = Options {
         beside_writes_min: 1,
         ..patient()
@@ -121,7 +127,7 @@ async fn a_write_that_was_proposed_may_have_happened() {
     let live = cluster.send(1, cluster.put(&cluster.key(1, 1), "y"));
     let late = cluster.send(1, soon(cluster.put(&key, "x"))).reply().await;
     assert_eq!(failure(late), Failure::Deadline { unknown: true });
-    // And here it does, after all.
+    // The write is applied after all.
     engine.release_syncs();
     outcome(live.reply().await);
     let read = cluster.ask(cluster.get(&key)).await;
@@ -129,16 +135,16 @@ async fn a_write_that_was_proposed_may_have_happened() {
     cluster.end().await;
 }
 
-/// While an entry hangs, the small one after it hasn't begun.
+/// While an entry is stalled, the small batch after it is not proposed.
 #[tokio::test]
-async fn a_write_that_waits_for_another_entry_did_not_happen() {
+async fn write_that_expires_waiting_for_another_entry_is_not_applied() {
     let cluster = Cluster::start(1, patient()).await;
     let [first, queued] = [0, 1].map(|n| cluster.key(1, n));
     let engine = cluster.nodes[&1].engine.clone();
     engine.hold_syncs();
     let hanging = cluster.send(1, cluster.put(&first, "x"));
-    until("the first is in the log", || engine.held_syncs() > 0).await;
-    // Behind one that has more time.
+    until("the first write is in the log", || engine.held_syncs() > 0).await;
+    // Queue the short-lived write after one with a longer deadline.
     let behind = cluster.send(1, cluster.put(&cluster.key(1, 2), "x"));
     let late = cluster
         .send(1, soon(cluster.put(&queued, "x")))
@@ -152,20 +158,23 @@ async fn a_write_that_waits_for_another_entry_did_not_happen() {
     cluster.end().await;
 }
 
-/// An ask without an answer is void: it blocks no read, and what it is granted in the end is used by
-/// nobody.
+/// An oracle request that times out is abandoned: it blocks no read, and its late grant is not used.
 #[tokio::test]
-async fn a_slow_grant_is_thrown_away() {
+async fn late_grant_is_discarded() {
     let mut cluster = Cluster::start(1, hasty()).await;
     let key = cluster.key(1, 0);
     cluster.oracle.set(Answering::Hold);
     let write = cluster.send(1, cluster.put(&key, "x"));
-    let slow = within("an ask", cluster.asks.recv()).await.unwrap();
-    // The ask is still open; the read waits for it only until it is void.
+    let slow = within("an oracle request", cluster.asks.recv())
+        .await
+        .unwrap();
+    // The oracle request is still pending; the read waits only until it is abandoned.
     let read = cluster.send(1, cluster.get(&key)).reply().await;
     assert_eq!(value(read), None);
     let void = slow.grant();
-    let next = within("the next ask", cluster.asks.recv()).await.unwrap();
+    let next = within("the next oracle request", cluster.asks.recv())
+        .await
+        .unwrap();
     cluster.oracle.set(Answering::Grant);
     next.grant();
     let revision = outcome(write.reply().await).revision;
@@ -173,27 +182,29 @@ async fn a_slow_grant_is_thrown_away() {
     cluster.end().await;
 }
 
-/// However far away the oracle is: asks that were void in vain are followed by one that is given more time.
+/// After a timeout the next oracle request gets more time, so a distant oracle still works.
 #[tokio::test]
-async fn an_oracle_that_takes_long_is_waited_for() {
+async fn timeout_grows_for_a_slow_oracle() {
     let mut cluster = Cluster::start(1, hasty()).await;
     let key = cluster.key(1, 0);
     cluster.oracle.set(Answering::Hold);
     let reply = tokio::spawn(cluster.send(1, cluster.put(&key, "x")).reply());
     let mut asks = 0;
     while !reply.is_finished() {
-        let ask = within("an ask", cluster.asks.recv()).await.unwrap();
+        let ask = within("an oracle request", cluster.asks.recv())
+            .await
+            .unwrap();
         asks += 1;
-        // Time is what this is about: longer than the first asks are waited for.
+        // The sleep is required: it exceeds the timeout of the first requests.
         tokio::time::sleep(Duration::from_millis(20)).await;
         ask.grant();
-        assert!(asks < 20, "no ask is waited for");
-        until("what comes of it", || {
+        assert!(asks < 20, "every oracle request timed out");
+        until("a reply or the next oracle request", || {
             reply.is_finished() || !cluster.asks.is_empty()
         })
         .await;
     }
-    assert!(asks > 1, "the first was void");
+    assert!(asks > 1, "the first oracle request must time out");
     outcome(reply.await.unwrap());
     cluster.end().await;
 }

@@ -1,4 +1,4 @@
-//! Requests that clients name.
+//! Tests of idempotency keys.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ async fn cluster() -> Cluster {
     Cluster::start(1, options).await
 }
 
-/// A put under a name, from a router that has never been heard of.
+/// Builds a put with an idempotency key, from an unknown router session.
 fn named(cluster: &Cluster, key: &Bytes, text: &'static str, (name, print): (u64, u64)) -> Request {
     let put = Put {
         value: Bytes::from_static(text.as_bytes()),
@@ -41,7 +41,7 @@ fn named(cluster: &Cluster, key: &Bytes, text: &'static str, (name, print): (u64
 }
 
 #[tokio::test]
-async fn a_name_is_kept_for_its_window_and_over_a_restart() {
+async fn idempotency_key_is_retained_for_its_window_and_across_a_restart() {
     let mut cluster = cluster().await;
     let key = cluster.key(1, 0);
     let first = outcome(cluster.ask(named(&cluster, &key, "one", (1, 5))).await);
@@ -67,7 +67,7 @@ async fn a_name_is_kept_for_its_window_and_over_a_restart() {
 }
 
 #[tokio::test]
-async fn a_full_table_refuses_new_names_and_forgets_none() {
+async fn full_table_rejects_new_keys_and_evicts_none() {
     let cluster = cluster().await;
     let key = cluster.key(1, 0);
     let mut first = Vec::new();
@@ -78,7 +78,7 @@ async fn a_full_table_refuses_new_names_and_forgets_none() {
     }
     let refused = failure(cluster.ask(named(&cluster, &key, "v", (99, 9))).await);
     assert!(matches!(refused, Failure::Busy(_)), "{refused:?}");
-    // Writes without a name go on, and so does time.
+    // Writes without an idempotency key still succeed, and advance the group's time.
     outcome(cluster.ask(cluster.put(&key, "plain")).await);
     cluster.pass(WINDOW + Duration::from_millis(1));
     outcome(cluster.ask(cluster.put(&key, "plain")).await);
@@ -87,9 +87,9 @@ async fn a_full_table_refuses_new_names_and_forgets_none() {
     cluster.end().await;
 }
 
-/// A table of named writes only has none that lets the others go.
+/// If all writes have idempotency keys, no other write expires the old keys.
 #[tokio::test]
-async fn a_full_table_takes_a_name_when_its_oldest_is_too_old() {
+async fn full_table_accepts_a_key_once_its_oldest_has_expired() {
     let cluster = cluster().await;
     let key = cluster.key(1, 0);
     for name in 0..NAMES_MAX as u64 {

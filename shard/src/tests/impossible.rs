@@ -1,4 +1,4 @@
-//! Transactions over two groups that ask for what can't be, or can't be told: they leave nothing anywhere.
+//! Tests that a cross-group transaction with a failing operation or compare changes no group.
 
 use bytes::Bytes;
 use caucus_api::shard::compare::{Relation, Target};
@@ -13,7 +13,7 @@ use super::support::{Cluster, outcome};
 use super::transactions::{add, done, operation, place, text, version_is};
 
 #[tokio::test]
-async fn an_impossible_operation_leaves_nothing_anywhere() {
+async fn failing_operation_changes_no_group() {
     let cluster = Cluster::one().await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     let leader = cluster.leader(2).await;
@@ -34,8 +34,8 @@ async fn an_impossible_operation_leaves_nothing_anywhere() {
     cluster.end().await;
 }
 
-/// Else half of a transaction over groups would be executed. Where the groups are makes no difference: each operation
-/// sees what those before it have done.
+/// Otherwise a cross-group transaction would be half executed. Each operation sees the effects of its predecessors,
+/// whichever group they are in.
 #[tokio::test]
 async fn an_impossible_operation_leaves_nothing_of_its_transaction_in_any_group() {
     let cluster = Cluster::one().await;
@@ -95,9 +95,9 @@ async fn an_impossible_operation_leaves_nothing_of_its_transaction_in_any_group(
     cluster.end().await;
 }
 
-/// A group that can't look at a compare has not said that it fails.
+/// A compare that a group cannot evaluate must not count as false.
 #[tokio::test]
-async fn a_compare_that_is_too_much_for_a_group_refuses_all() {
+async fn compare_that_exceeds_a_group_limit_rejects_the_transaction() {
     let cluster = Cluster::one().await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     outcome(cluster.ask(cluster.put(&mine, "a")).await);
@@ -134,7 +134,7 @@ async fn a_compare_that_is_too_much_for_a_group_refuses_all() {
         otherwise: vec![remove(&mine), remove(&theirs)],
         ..Txn::default()
     };
-    // Then a transaction may read less than is there.
+    // Low disk space reduces the read limit below the size of the data.
     cluster.nodes[&1].engine.set_space(SpaceState::Low);
     let refused = done(cluster.ask(cluster.over_both(&mine, txn)).await);
     assert_eq!(refused.problem.unwrap().kind(), ProblemKind::TooManyBytes);

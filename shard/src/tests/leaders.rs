@@ -1,4 +1,4 @@
-//! Three replicas: leaders change, nodes end and come back.
+//! Tests with three replicas: leader changes and node restarts.
 
 use bytes::Bytes;
 use caucus_api::shard::lead_transfer::Refusal;
@@ -12,15 +12,15 @@ async fn three() -> Cluster {
     Cluster::start(3, patient()).await
 }
 
-/// Moves the lead of group 1 to a node.
+/// Transfers the leadership of group 1 to a node.
 async fn elect(cluster: &Cluster, node: u32) {
     let from = cluster.group(1, cluster.leader(1).await);
     let to = cluster.group(1, node);
-    // Nobody votes for a replica that lags.
+    // A lagging replica cannot win the election.
     let last = from.progress().last;
     until("the last entry", || to.progress().last >= last).await;
     from.hand_over(to.replica()).await.unwrap();
-    until("the lead", || to.leadership().here).await;
+    until("the leadership transfer", || to.leadership().here).await;
     assert_eq!(confirmed_leader(cluster).await, node);
 }
 
@@ -38,7 +38,7 @@ async fn confirmed_leader(cluster: &Cluster) -> u32 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn followers_and_former_leaders_name_the_leader() {
+async fn followers_and_former_leaders_redirect_to_the_leader() {
     let cluster = three().await;
     let key = cluster.key(1, 0);
     let mut before = cluster.leader(1).await;
@@ -57,24 +57,24 @@ async fn followers_and_former_leaders_name_the_leader() {
             let reply = cluster.send(before, request).reply().await;
             assert_eq!(failure(reply), refused);
         }
-        // The new leader knows what the old one has done, and that it has done it.
+        // The new leader has the old leader's writes and de-duplicates their retries.
         let again = outcome(cluster.send(next, put.clone()).reply().await);
         assert_eq!((again.version, again.kind), (1, last.kind));
         let read = cluster.send(next, cluster.get(&key)).reply().await;
         assert!(read.revision >= last.revision);
         assert!(value(read).is_some());
         let now = outcome(cluster.send(next, cluster.put(&key, "n")).reply().await);
-        assert_eq!(now.version, version, "nothing that was refused was written");
+        assert_eq!(now.version, version, "rejected writes must not be applied");
         assert!(now.revision > last.revision);
         (before, last) = (next, now);
     }
     cluster.end().await;
 }
 
-/// Writes that are under way when the lead moves are each applied once, or refused for certain, or
-/// said to be unknown; and asked again at the new leader each is applied once.
+/// Each write in flight during a leadership transfer is applied once, definitely rejected, or reported as unknown.
+/// After a retry at the new leader, each is applied exactly once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_over_a_change_of_leaders_are_applied_once() {
+async fn writes_across_a_leader_change_are_applied_once() {
     let cluster = three().await;
     let before = cluster.leader(1).await;
     let all: Vec<(Bytes, Request)> = (0..60)
@@ -107,7 +107,7 @@ async fn writes_over_a_change_of_leaders_are_applied_once() {
             }
         }
     }
-    // It may have been in vain, as long as the candidate lagged.
+    // The transfer may have failed while the candidate lagged.
     if cluster.leader(1).await == before {
         elect(&cluster, next).await;
     }
@@ -122,17 +122,19 @@ async fn writes_over_a_change_of_leaders_are_applied_once() {
     cluster.end().await;
 }
 
-/// A write that waits for its revisions when the lead goes gets none from the old leader, in whatever
-/// term the oracle may answer.
+/// A write that is waiting for its revision when leadership is lost is not sequenced by the old leader, whenever the
+/// oracle responds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_grant_that_comes_after_the_lead_is_lost_serves_nobody() {
+async fn grant_after_loss_of_leadership_is_not_used() {
     let mut cluster = three().await;
     let keys: Vec<Bytes> = (0..5).map(|n| cluster.key(1, n)).collect();
     let puts: Vec<Request> = keys.iter().map(|key| cluster.put(key, "x")).collect();
     let before = cluster.leader(1).await;
     cluster.oracle.set(Answering::Hold);
     let first = cluster.send(before, puts[0].clone());
-    let ask = within("an ask", cluster.asks.recv()).await.unwrap();
+    let ask = within("an oracle request", cluster.asks.recv())
+        .await
+        .unwrap();
     let queued: Vec<_> = puts[1..]
         .iter()
         .map(|put| cluster.send(before, put.clone()))
@@ -152,7 +154,7 @@ async fn a_grant_that_comes_after_the_lead_is_lost_serves_nobody() {
         let done = outcome(cluster.send(next, put).reply().await);
         assert_eq!(done.version, 1);
     }
-    // And back: the old leader leads again in another term, and has forgotten what it was asked.
+    // Transfer back: the old leader leads in a new term and has dropped its pending writes.
     elect(&cluster, before).await;
     let again = outcome(
         cluster
@@ -199,7 +201,10 @@ async fn replicas_at_the_same_index_have_the_same_hash() {
     let last = cluster.group(1, leader).progress().last;
     for node in 1..=3 {
         let group = cluster.group(1, node);
-        until("all is applied", || group.progress().applied >= last).await;
+        until("all entries are applied", || {
+            group.progress().applied >= last
+        })
+        .await;
     }
     let first = hashed(&cluster, 1).await;
     assert_eq!(first.hash.len(), 16);
@@ -211,7 +216,7 @@ async fn replicas_at_the_same_index_have_the_same_hash() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_starts_again_with_all_it_had() {
+async fn group_recovers_its_state_after_a_crash() {
     let mut cluster = Cluster::one().await;
     let key = cluster.key(1, 0);
     let put = cluster.put(&key, "x");
@@ -239,7 +244,7 @@ async fn transfer(cluster: &Cluster, from: u32, to: u32) -> (Refusal, u32) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_operator_hands_the_lead_to_another_node() {
+async fn operator_transfers_leadership_to_another_node() {
     let cluster = three().await;
     let key = cluster.key(1, 0);
     outcome(cluster.ask(cluster.put(&key, "x")).await);
@@ -253,7 +258,7 @@ async fn an_operator_hands_the_lead_to_another_node() {
         transfer(&cluster, leader, leader).await,
         (Refusal::None, leader)
     );
-    until("the other one has all", || {
+    until("the target has caught up", || {
         cluster.group(1, next).progress().last == cluster.group(1, leader).progress().last
     })
     .await;
@@ -262,7 +267,7 @@ async fn an_operator_hands_the_lead_to_another_node() {
         (Refusal::None, next)
     );
     assert_eq!(cluster.leader(1).await, next);
-    // To whoever is best, which is another one in any case.
+    // Transfer to the best candidate, which is never the current leader.
     let (refusal, last) = transfer(&cluster, next, 0).await;
     assert!(
         refusal == Refusal::None && last != next,

@@ -1,4 +1,4 @@
-//! Queues have ends, and disks too.
+//! Tests of full queues and full disks.
 
 use caucus_api::Failure;
 use caucus_engine::SpaceState;
@@ -17,8 +17,10 @@ async fn a_full_queue_of_writes_is_busy() {
     let mut cluster = Cluster::start(1, options).await;
     cluster.oracle.set(Answering::Hold);
     let first = cluster.send(1, cluster.put(&cluster.key(1, 0), "x"));
-    let ask = within("an ask", cluster.asks.recv()).await.unwrap();
-    // The sequencer waits for the grant; so two fit, and no more.
+    let ask = within("an oracle request", cluster.asks.recv())
+        .await
+        .unwrap();
+    // The sequencer is waiting for the grant, so exactly two writes fit into the queue.
     let [second, third, fourth] =
         [1, 2, 3].map(|n| cluster.send(1, cluster.put(&cluster.key(1, n), "x")));
     let busy = failure(fourth.reply().await);
@@ -39,9 +41,9 @@ async fn a_full_queue_of_writes_is_busy() {
     cluster.end().await;
 }
 
-// On one thread: the reading task doesn't run between the three.
+// Single-threaded, so the read task does not run between the three requests.
 #[tokio::test]
-async fn a_full_queue_of_reads_is_busy() {
+async fn full_read_queue_returns_busy() {
     let options = Options {
         queue_reads_max: 2,
         ..patient()
@@ -58,7 +60,7 @@ async fn a_full_queue_of_reads_is_busy() {
 }
 
 #[tokio::test]
-async fn a_full_disk_refuses_puts_and_then_deletes() {
+async fn filling_disk_rejects_puts_and_then_deletes() {
     let cluster = Cluster::one().await;
     let key = cluster.key(1, 0);
     outcome(cluster.ask(cluster.put(&key, "x")).await);
@@ -73,7 +75,7 @@ async fn a_full_disk_refuses_puts_and_then_deletes() {
     assert_eq!(value(read).as_deref(), Some(&b"x"[..]));
     outcome(cluster.ask(cluster.delete(&key)).await);
     assert_eq!(value(cluster.ask(cluster.get(&key)).await), None);
-    // To delete takes space first.
+    // A delete needs space before it frees any.
     engine.set_space(SpaceState::Full);
     let refused = cluster.ask(cluster.delete(&key)).await;
     assert_eq!(

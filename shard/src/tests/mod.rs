@@ -1,5 +1,5 @@
-//! Whole groups on nodes of this process: memory engines, real sockets on loopback, and an oracle that
-//! does what the test says.
+//! Tests of whole groups on in-process nodes, with memory engines, loopback sockets, and an oracle that the test
+//! controls.
 
 mod deadlines;
 mod idempotency_keys;

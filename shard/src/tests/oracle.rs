@@ -1,4 +1,4 @@
-//! A source of revisions in the hands of a test.
+//! A mock oracle that the test controls.
 
 use std::sync::{Arc, Mutex};
 
@@ -7,18 +7,18 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::RevisionSource;
 
-/// The answer to an ask.
+/// How the oracle responds to a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Answering {
-    /// The next block, at once.
+    /// Grants the next block immediately.
     Grant,
-    /// The test answers, when it says so.
+    /// Holds the request until the test grants it.
     Hold,
-    /// Nothing, at once.
+    /// Fails immediately.
     Refuse,
 }
 
-/// One for all nodes of a test.
+/// The oracle that all nodes of a test share.
 #[derive(Clone)]
 pub(super) struct Oracle {
     state: Arc<Mutex<State>>,
@@ -31,7 +31,7 @@ struct State {
     refused: u64,
 }
 
-/// An ask that waits for the test.
+/// An oracle request that waits for the test.
 pub(super) struct Held {
     pub(super) count: u32,
     oracle: Oracle,
@@ -50,17 +50,17 @@ impl Oracle {
         (Oracle { state, held }, asks)
     }
 
-    /// Sets the answer from now on.
+    /// Sets how later requests are handled.
     pub(super) fn set(&self, answering: Answering) {
         self.state.lock().unwrap().answering = answering;
     }
 
-    /// Asks that were refused.
+    /// Returns the number of rejected requests.
     pub(super) fn refused(&self) -> u64 {
         self.state.lock().unwrap().refused
     }
 
-    /// The last revision that was granted.
+    /// Returns the last granted revision.
     pub(super) fn last(&self) -> u64 {
         self.state.lock().unwrap().next - 1
     }
@@ -74,7 +74,7 @@ impl Oracle {
 }
 
 impl Held {
-    /// Grants the block; its first revision. Whether anyone still waits is not for the oracle to know.
+    /// Grants the block and returns its first revision, whether or not the requester is still waiting.
     pub(super) fn grant(self) -> u64 {
         let first = self.oracle.grant(self.count);
         let _ = self.answer.send(Some(first));

@@ -1,4 +1,4 @@
-//! Requests on one connection stay in order, however they are cut into entries.
+//! Tests that requests on one connection stay in order, however they are split into entries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ struct Answers(mpsc::UnboundedSender<Reply>);
 impl Handler for Answers {
     fn frame(&self, _link: &Arc<Link>, frame: Frame) {
         for reply in Replies::decode(frame.body).unwrap().replies {
-            // A test that has failed takes no more.
+            // The receiver is gone if the test has failed.
             let _ = self.0.send(reply);
         }
     }
@@ -56,7 +56,7 @@ async fn writes_of_one_connection(options: Options) {
             .await
             .unwrap();
     }
-    // Two entries are under way at a time, so their answers may cross; what they say may not.
+    // Two entries are in flight at a time, so replies may be reordered, but revisions may not.
     let mut outcomes = BTreeMap::new();
     while outcomes.len() < WRITES {
         let reply = within("a reply", replies.recv()).await.unwrap();
@@ -64,7 +64,7 @@ async fn writes_of_one_connection(options: Options) {
         assert_eq!(
             outcomes.insert(call, outcome(reply)),
             None,
-            "one answer each"
+            "each request gets one reply"
         );
     }
     let mut last = 0;
@@ -81,12 +81,12 @@ async fn writes_of_one_connection(options: Options) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn in_large_entries() {
+async fn order_is_kept_in_large_entries() {
     writes_of_one_connection(patient()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn in_entries_of_few_writes() {
+async fn order_is_kept_in_entries_with_few_writes() {
     let options = Options {
         batch_writes_max: 3,
         ..patient()
@@ -95,7 +95,7 @@ async fn in_entries_of_few_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn in_entries_of_few_bytes() {
+async fn order_is_kept_in_entries_with_few_bytes() {
     let options = Options {
         batch_bytes_max: 200,
         ..patient()
@@ -104,7 +104,7 @@ async fn in_entries_of_few_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn in_entries_that_wait_for_each_other() {
+async fn order_is_kept_with_one_entry_in_flight() {
     let options = Options {
         batch_writes_max: 5,
         entries_under_way_max: 1,
@@ -114,7 +114,7 @@ async fn in_entries_that_wait_for_each_other() {
 }
 
 #[tokio::test]
-async fn beside_another_entry_a_small_one_waits_to_grow() {
+async fn small_batch_waits_to_grow_while_an_entry_is_in_flight() {
     let options = Options {
         beside_writes_min: 3,
         ..patient()
@@ -123,23 +123,25 @@ async fn beside_another_entry_a_small_one_waits_to_grow() {
     let engine = cluster.nodes[&1].engine.clone();
     engine.hold_syncs();
     let first = cluster.send(1, cluster.put(&cluster.key(1, 0), "x"));
-    until("the first is in the log", || engine.held_syncs() > 0).await;
+    until("the first write is in the log", || engine.held_syncs() > 0).await;
     cluster.oracle.set(Answering::Hold);
     let put = |n| cluster.send(1, cluster.put(&cluster.key(1, n), "x"));
     let (second, third) = (put(1), put(2));
-    // Behind them on the connection: when this is answered, they are there.
+    // This read is sent after both writes, so its reply shows that they have arrived.
     let read = cluster.ask(cluster.get(&cluster.key(1, 9))).await;
     assert_eq!(value(read), None);
     let fourth = put(3);
-    let ask = within("an ask", cluster.asks.recv()).await.unwrap();
-    assert_eq!(ask.count, 3, "the two didn't go alone");
+    let ask = within("an oracle request", cluster.asks.recv())
+        .await
+        .unwrap();
+    assert_eq!(ask.count, 3, "the first two writes must wait for the third");
     cluster.oracle.set(Answering::Grant);
     ask.grant();
     engine.release_syncs();
     for write in [first, second, third, fourth] {
         outcome(write.reply().await);
     }
-    // Alone nothing waits.
+    // A write does not wait when no entry is in flight.
     outcome(cluster.ask(cluster.put(&cluster.key(1, 4), "x")).await);
     cluster.end().await;
 }

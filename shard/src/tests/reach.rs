@@ -1,4 +1,4 @@
-//! The way from one group to another, within the process: as a router's, by asking each node in turn.
+//! In-process requests between groups. Like a router, the mock tries each node in turn.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::{OtherGroups, Shard};
 
-/// Decides what becomes of a request: `true` lets it pass.
+/// A request filter; `true` lets the request pass.
 type Gate = Box<dyn Fn(u32, &RequestBody) -> bool + Send + Sync>;
 
 /// All running nodes.
@@ -33,7 +33,7 @@ impl Reach {
         self.shards.lock().unwrap().remove(&node);
     }
 
-    /// From now on requests pass only if `gate` says so; the others find nobody until their deadline.
+    /// Installs a filter. Blocked requests get no response until their deadline.
     pub(super) fn gate(&self, gate: impl Fn(u32, &RequestBody) -> bool + Send + Sync + 'static) {
         *self.gate.lock().unwrap() = Some(Box::new(gate));
     }
@@ -42,7 +42,7 @@ impl Reach {
         *self.gate.lock().unwrap() = None;
     }
 
-    /// From now on it asks as a router whose map has routing rules of this version.
+    /// Sends later requests like a router whose map has routing rules of this version.
     pub(super) fn follow_rules(&self, version: u64) {
         self.rules_version.store(version, Ordering::Relaxed);
     }
@@ -55,13 +55,13 @@ impl Reach {
 
 fn nobody() -> Failure {
     Failure::Unavailable {
-        reason: "nobody leads".to_owned(),
+        reason: "no leader".to_owned(),
         unknown: true,
     }
 }
 
 impl OtherGroups for Reach {
-    /// Takes a router, which there is none here: leases with keys of several groups are tested with real processes.
+    /// Always fails, because it needs a router. Leases with keys in several groups are tested with real processes.
     fn transact(&self, _: Txn, _: Instant) -> BoxFuture<'static, Result<TxnDone, Failure>> {
         Box::pin(async { Err(nobody()) })
     }
@@ -83,7 +83,7 @@ impl OtherGroups for Reach {
             while passes && Instant::now() < deadline {
                 for shard in &shards {
                     let (told, answer) = oneshot::channel();
-                    // All that is left, as a router says it: a step may wait for many others.
+                    // Pass the whole remaining time, as a router does: a step may wait for many others.
                     let left = deadline.saturating_duration_since(Instant::now());
                     let request = Request {
                         group,

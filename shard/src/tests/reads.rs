@@ -1,4 +1,4 @@
-//! Reads wait for the writes of their keys that are under way, and for no others.
+//! Tests that reads wait for in-flight writes to their keys, and for no others.
 
 use bytes::Bytes;
 use caucus_api::Failure;
@@ -13,13 +13,15 @@ async fn a_read_waits_for_the_writes_of_its_keys() {
     outcome(cluster.ask(cluster.put(&other, "before")).await);
     cluster.oracle.set(Answering::Hold);
     let write = cluster.send(1, cluster.put(&key, "new"));
-    let ask = within("an ask", cluster.asks.recv()).await.unwrap();
+    let ask = within("an oracle request", cluster.asks.recv())
+        .await
+        .unwrap();
     let after = [&key[..], b"\0"].concat();
     let mut get = cluster.send(1, cluster.get(&key));
     let mut list = cluster.send(1, cluster.list(b"", b""));
     let mut narrow = cluster.send(1, cluster.list(&key, &after));
-    // These came later and have nothing to wait for. Answers without a wait are given in order, so the
-    // ones before would be there by now.
+    // These later reads have nothing to wait for. Unblocked reads complete in order, so the earlier reads would have
+    // completed by now if they were not blocked.
     let beside = cluster.send(1, cluster.list(&after, b"\xff")).reply().await;
     let found = cluster.send(1, cluster.get(&other)).reply().await;
     assert_eq!(value(found).as_deref(), Some(&b"before"[..]));
@@ -36,14 +38,16 @@ async fn a_read_waits_for_the_writes_of_its_keys() {
     cluster.end().await;
 }
 
-/// A write that only waits in the queue has no revision and may get a later one than any read.
+/// A queued write has no revision yet, and may get a later one than any read.
 #[tokio::test]
-async fn a_read_does_not_wait_for_what_is_not_asked_for_yet() {
+async fn read_does_not_wait_for_a_queued_write() {
     let mut cluster = Cluster::one().await;
     let (key, queued) = (cluster.key(1, 0), cluster.key(1, 1));
     cluster.oracle.set(Answering::Hold);
     let first = cluster.send(1, cluster.put(&key, "a"));
-    let ask = within("an ask", cluster.asks.recv()).await.unwrap();
+    let ask = within("an oracle request", cluster.asks.recv())
+        .await
+        .unwrap();
     let second = cluster.send(1, cluster.put(&queued, "b"));
     let read = cluster.send(1, cluster.get(&queued)).reply().await;
     assert_eq!(value(read), None);
@@ -56,9 +60,9 @@ async fn a_read_does_not_wait_for_what_is_not_asked_for_yet() {
     cluster.end().await;
 }
 
-/// Granted and proposed, not yet committed: still under way.
+/// A write that is granted and proposed but not committed is still in flight.
 #[tokio::test]
-async fn a_read_waits_for_a_write_that_is_proposed() {
+async fn read_waits_for_a_proposed_write() {
     let cluster = Cluster::one().await;
     let key = cluster.key(1, 0);
     let engine = cluster.nodes[&1].engine.clone();
@@ -77,7 +81,7 @@ async fn a_read_waits_for_a_write_that_is_proposed() {
 }
 
 #[tokio::test]
-async fn a_read_of_a_lost_write_is_sent_to_the_next_leader() {
+async fn read_blocked_by_a_lost_write_is_redirected() {
     let cluster = Cluster::one().await;
     let (key, other) = (cluster.key(1, 0), cluster.key(1, 1));
     let engine = cluster.nodes[&1].engine.clone();
@@ -87,7 +91,7 @@ async fn a_read_of_a_lost_write_is_sent_to_the_next_leader() {
     let mut read = cluster.send(1, cluster.get(&key));
     value(cluster.send(1, cluster.get(&other)).reply().await);
     assert!(read.is_open());
-    // The replica ends with the write under way: nobody here will know what became of it.
+    // The replica stops with the write in flight, so its outcome is unknown on this node.
     let replica = cluster.group(1, 1).replica();
     cluster.nodes[&1].host.stop(1, replica).await;
     let lost = failure(write.reply().await);
@@ -99,7 +103,7 @@ async fn a_read_of_a_lost_write_is_sent_to_the_next_leader() {
 }
 
 #[tokio::test]
-async fn replies_are_at_or_above_what_was_asked_for() {
+async fn reply_revision_is_at_least_the_requested_one() {
     let cluster = Cluster::one().await;
     let key = cluster.key(1, 0);
     let revision = outcome(cluster.ask(cluster.put(&key, "x")).await).revision;
@@ -118,7 +122,7 @@ async fn replies_are_at_or_above_what_was_asked_for() {
 }
 
 #[tokio::test]
-async fn listings_see_keys_come_and_go() {
+async fn listings_reflect_puts_and_deletes() {
     let cluster = Cluster::one().await;
     let mut all: Vec<Bytes> = (0..30).map(|n| cluster.key(1, n)).collect();
     for key in &all {

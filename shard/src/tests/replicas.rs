@@ -1,4 +1,4 @@
-//! Reads without a majority: replicas answer as of revisions up to which they have all.
+//! Tests of reads without a quorum: replicas serve revisions that they have fully applied.
 
 use bytes::Bytes;
 use caucus_api::shard::{Reply, Request, Txn};
@@ -9,7 +9,7 @@ use super::support::{Cluster, failure, patient, value};
 use super::transactions::{done, is, place, text};
 
 impl Cluster {
-    /// The word of the replica on each running node about a key as of a revision.
+    /// Reads a key at a revision from the replica on each running node.
     async fn near(&self, group: u32, key: &Bytes, revision: u64) -> Vec<Reply> {
         let asks = self.nodes.keys().map(|node| {
             let request = Request {
@@ -24,11 +24,11 @@ impl Cluster {
 }
 
 #[tokio::test]
-async fn a_replica_that_is_alone_answers_as_of_what_it_has_all_of() {
+async fn isolated_replica_serves_revisions_it_has_reached() {
     let mut cluster = Cluster::start(3, patient()).await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     let revision = cluster.ask(cluster.put(&mine, "a")).await.revision;
-    // In group 2 nothing happens: its leader shows that.
+    // Group 2 has no writes, so its leader must resolve the revision.
     for (group, key, found) in [(1, &mine, text("a")), (2, &theirs, None)] {
         for reply in cluster.near(group, key, revision).await {
             assert_eq!(reply.revision, revision);

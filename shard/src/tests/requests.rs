@@ -1,4 +1,4 @@
-//! Requests that are refused before they enter a log, or that come to the wrong group.
+//! Tests of requests that are rejected before they enter a log, or that reach the wrong group.
 
 use bytes::Bytes;
 use caucus_api::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -14,7 +14,7 @@ fn encoded(write: Write) -> RequestBody {
 }
 
 #[tokio::test]
-async fn senseless_requests_are_invalid() {
+async fn malformed_requests_are_invalid() {
     let cluster = Cluster::one().await;
     let delete = WriteAction::Delete(Delete {});
     let key = cluster.key(1, 0);
@@ -59,11 +59,15 @@ async fn senseless_requests_are_invalid() {
         let refused = failure(cluster.ask(request.clone()).await);
         assert!(
             matches!(refused, Failure::Invalid(_)),
-            "{refused:?} to {request:?}"
+            "got {refused:?} for {request:?}"
         );
     }
-    assert_eq!(cluster.oracle.last(), before, "no revision was asked for");
-    // At the limits all is well.
+    assert_eq!(
+        cluster.oracle.last(),
+        before,
+        "no revision must be requested"
+    );
+    // A value at the limit is accepted.
     let largest = Put {
         value: vec![0; VALUE_BYTES_MAX].into(),
         ..Put::default()
@@ -82,13 +86,13 @@ async fn senseless_requests_are_invalid() {
 }
 
 #[tokio::test]
-async fn requests_for_keys_of_another_group_are_sent_there() {
+async fn requests_for_keys_of_another_group_return_moved() {
     let cluster = Cluster::one().await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     let moved = Failure::Moved { epoch: 0 };
     for request in [cluster.put(&theirs, "x"), cluster.get(&theirs)] {
         assert_eq!(failure(cluster.ask(request.clone()).await), moved);
-        // The owner takes the same request: it left no trace.
+        // The owner accepts the same request, because the rejection recorded nothing.
         let reply = cluster
             .send(
                 1,
@@ -133,7 +137,7 @@ fn failure_of(reply: &caucus_api::shard::Reply) -> Option<Failure> {
 }
 
 #[tokio::test]
-async fn other_routing_rules_are_refused() {
+async fn mismatched_routing_rules_are_rejected() {
     let cluster = Cluster::one().await;
     let key = cluster.key(1, 0);
     let write = Write {
@@ -158,7 +162,7 @@ async fn other_routing_rules_are_refused() {
 }
 
 #[tokio::test]
-async fn an_id_is_executed_once_and_then_known_until_it_is_finished() {
+async fn request_id_is_deduplicated_until_it_is_finished() {
     let cluster = Cluster::one().await;
     let key = cluster.key(1, 0);
     let first = cluster.put(&key, "x");
@@ -167,7 +171,7 @@ async fn an_id_is_executed_once_and_then_known_until_it_is_finished() {
     let read = cluster.ask(cluster.list(b"", b"")).await;
     assert_eq!(keys(read), std::slice::from_ref(&key));
 
-    // All that session 1 has sent so far is finished; the news travels with its next write.
+    // Session 1 has finished all its requests. This progress enters the log with its next write.
     let Some(RequestBody::Write(bytes)) = &first.body else {
         panic!("a write");
     };
@@ -180,7 +184,7 @@ async fn an_id_is_executed_once_and_then_known_until_it_is_finished() {
     let second = outcome(cluster.ask(cluster.put(&key, "y")).await);
     assert_eq!(second.version, 2);
     let reply = cluster.ask(first).await;
-    // Who is told so also learns how far the group is.
+    // The failure also carries the group's highest revision.
     assert_eq!(reply.revision, second.revision);
     assert_eq!(failure(reply), Failure::Expired);
     let read = value(cluster.ask(cluster.get(&key)).await);

@@ -1,4 +1,5 @@
-//! New routing rules reach routers, nodes and groups one after the other. No transaction may go by both the old and the new.
+//! New routing rules reach routers, nodes and groups at different times. No transaction may mix the old and the new
+//! rules.
 
 use std::sync::{Arc, Mutex};
 
@@ -27,7 +28,7 @@ fn then(operations: impl Into<Vec<Operation>>) -> Txn {
     }
 }
 
-/// A request as a router makes it that has rules of a version, by which it has these vnodes in group 2.
+/// Rewrites a request as sent by a router with this rules version, which places `vnodes` in group 2.
 fn made_by(rules_version: u64, vnodes: &[Vnode], mut request: Request) -> Request {
     request.rules_version = rules_version;
     if let Some(RequestBody::Write(encoded)) = &mut request.body {
@@ -53,7 +54,7 @@ impl Cluster {
         within("new rules", proposed.await.unwrap()).await.unwrap();
     }
 
-    /// A key with its vnodes by the old and the new rules: two different ones of a group.
+    /// Returns a key whose vnodes under the old and the new rules differ but are both in `group`.
     fn displaced(&self, group: u32) -> (Bytes, [Vnode; 2]) {
         let (map, rules) = (self.map(), new_rules());
         let mut keys = (0..).map(|n| {
@@ -67,10 +68,10 @@ impl Cluster {
     }
 }
 
-/// By its old rules the coordinator would take a participant's value for another group's, and leave it out. With the new ones a
-/// moment later it would commit that.
+/// Under its old rules, the coordinator would attribute a participant's value to another group and omit it. With the
+/// new rules a moment later, it would commit that empty value.
 #[tokio::test]
-async fn a_coordinator_with_old_rules_prepares_nobody() {
+async fn coordinator_with_old_rules_sends_no_prepare() {
     let cluster = Cluster::one().await;
     let (home, (key, [_, new])) = (cluster.key(1, 0), cluster.displaced(2));
     cluster.give_new_rules(2).await;
@@ -96,9 +97,9 @@ async fn a_coordinator_with_old_rules_prepares_nobody() {
     cluster.end().await;
 }
 
-/// The coordinator's node has a newer map than the router that named the vnodes: the key would be in none of them.
+/// The coordinator's node has a newer map than the router that named the vnodes, so the key would be in none of them.
 #[tokio::test]
-async fn a_participant_reads_nothing_in_the_vnodes_of_old_rules() {
+async fn participant_rejects_a_read_routed_by_old_rules() {
     let cluster = Cluster::one().await;
     let (home, (key, [old, _])) = (cluster.key(1, 0), cluster.displaced(2));
     cluster.give_new_rules(2).await;
@@ -113,14 +114,16 @@ async fn a_participant_reads_nothing_in_the_vnodes_of_old_rules() {
     cluster.end().await;
 }
 
-/// Its vnodes would be those of the old rules, and it would look for the key by the new ones.
+/// Otherwise the read would select vnodes by the old rules and look up the key by the new ones.
 #[tokio::test]
-async fn a_read_in_one_group_does_not_wait_until_the_rules_fit() {
+async fn single_group_read_is_rejected_even_if_its_rules_arrive_later() {
     let mut cluster = Cluster::one().await;
     let (other, (key, _)) = (cluster.key(1, 0), cluster.displaced(1));
     cluster.oracle.set(Answering::Hold);
     let put = cluster.send(1, made_by(1, &[], cluster.put(&key, "there")));
-    let ask = within("an ask", cluster.asks.recv()).await.unwrap();
+    let ask = within("an oracle request", cluster.asks.recv())
+        .await
+        .unwrap();
     let reading = |key: &Bytes| {
         let write = cluster.write(key, WriteAction::Txn(then([read(key)])));
         Request {
@@ -129,7 +132,7 @@ async fn a_read_in_one_group_does_not_wait_until_the_rules_fit() {
         }
     };
     let early = cluster.send(1, made_by(1, &[], reading(&key)));
-    // This one came later, so the other has been taken up.
+    // This read is sent later, so its reply shows that the earlier one has been picked up.
     done(cluster.ask(reading(&other)).await);
     cluster.give_new_rules(1).await;
     ask.grant();

@@ -1,4 +1,4 @@
-//! Long scans go through the scan budget and stop when their caller has gone.
+//! Tests that long scans go through the scan budget and stop when their caller cancels them.
 
 use std::sync::Arc;
 
@@ -101,7 +101,7 @@ async fn a_cancelled_scan_leaves_the_queue() {
     let (reply, mut answer) = oneshot::channel();
     let shard = &cluster.nodes[&cluster.leader(1).await].shard;
     let guard = shard.submit_scan(history, Box::new(|done| _ = reply.send(done)));
-    // Point reads pass it.
+    // Point reads bypass the queued scan.
     cluster.ask(cluster.get(&cluster.key(1, 0))).await;
     assert!(answer.try_recv().is_err());
     drop(guard);
@@ -110,7 +110,7 @@ async fn a_cancelled_scan_leaves_the_queue() {
     cluster.end().await;
 }
 
-/// Groups that never answer, and hand out the token of each scan.
+/// Groups that never reply, and pass each scan's cancellation token to the test.
 struct Endless(mpsc::UnboundedSender<CancellationToken>);
 
 impl Groups for Endless {

@@ -1,4 +1,4 @@
-//! Writes that change nothing: they take no revision, and are never taken for such when they do change something.
+//! Tests of no-op writes: they take no revision, and a write that changes something is never treated as a no-op.
 
 use bytes::Bytes;
 use caucus_api::shard::{Remove, Request, Sparing, Txn, Write};
@@ -9,7 +9,7 @@ use prost::Message;
 use super::support::{Cluster, patient};
 use super::transactions::{done, operation, place, text, version_is};
 
-/// Puts a key that has no version yet, else deletes another.
+/// Builds a transaction that puts `key` if it is absent, and otherwise deletes `other`.
 fn either(key: &Bytes, other: &Bytes) -> Txn {
     Txn {
         compares: vec![version_is(key, 0)],
@@ -39,7 +39,7 @@ impl Cluster {
 }
 
 #[tokio::test]
-async fn requests_that_would_change_nothing_are_not_executed() {
+async fn no_op_writes_are_not_executed() {
     let cluster = Cluster::one().await;
     let (key, other) = (cluster.key(1, 0), cluster.key(1, 1));
     let txn = || WriteAction::Txn(either(&key, &other));
@@ -53,7 +53,7 @@ async fn requests_that_would_change_nothing_are_not_executed() {
     );
     let created = cluster.ask(guess(txn())).await;
     let last = created.revision;
-    assert!(done(created).path[0], "it changes something");
+    assert!(done(created).path[0], "the transaction must create the key");
     let lost = cluster.ask(guess(txn())).await;
     assert!(matches!(lost.body, Some(ReplyBody::Spared(_))), "{lost:?}");
 
@@ -81,10 +81,10 @@ async fn requests_that_would_change_nothing_are_not_executed() {
 }
 
 #[tokio::test]
-async fn requests_that_would_change_nothing_over_groups_are_not_executed() {
+async fn cross_group_no_op_writes_are_not_executed() {
     let cluster = Cluster::start(3, patient()).await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
-    // Puts the second key if the first isn't there, else deletes the second.
+    // Puts both keys if the first is absent, and otherwise deletes the second.
     let create = || Txn {
         compares: vec![version_is(&mine, 0)],
         then: vec![place(&mine, "a"), place(&theirs, "b")],
@@ -97,13 +97,19 @@ async fn requests_that_would_change_nothing_over_groups_are_not_executed() {
         sparing: Sparing::Guess as i32,
         ..cluster.over_both(&mine, create())
     };
-    assert!(done(cluster.ask(guess()).await).path[0], "it changes both");
-    // The answer doesn't wait for the second group, and a guess doesn't either.
+    assert!(
+        done(cluster.ask(guess()).await).path[0],
+        "the transaction must write both keys"
+    );
+    // Neither the reply nor a no-op check waits for the second group's commit, so wait with a read.
     assert_eq!(cluster.read_of(2, &theirs).await, text("b"));
     let removed = done(cluster.ask(guess()).await);
-    assert!(!removed.path[0], "it changes the second");
+    assert!(
+        !removed.path[0],
+        "the transaction must delete the second key"
+    );
     assert_eq!(cluster.read_of(2, &theirs).await, None);
-    // Until then decisions are still forgotten, which takes revisions.
+    // Wait until the decisions are forgotten, because Forget takes revisions too.
     cluster.transactions_over().await;
     let last = cluster.oracle.last();
     let nothing = cluster.ask(guess()).await;
@@ -118,6 +124,10 @@ async fn requests_that_would_change_nothing_over_groups_are_not_executed() {
     };
     let looked = done(cluster.ask(look).await);
     assert_eq!((looked.revision, looked.path[0]), (last, false));
-    assert_eq!(cluster.oracle.last(), last, "nothing was granted for it");
+    assert_eq!(
+        cluster.oracle.last(),
+        last,
+        "a no-op must not take a revision"
+    );
     cluster.end().await;
 }

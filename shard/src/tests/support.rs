@@ -1,4 +1,4 @@
-//! Nodes with data groups, and what is asked of them.
+//! Test fixtures: nodes with data groups, and request builders.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,18 +34,18 @@ use crate::{Activations, Options, Server, Shard, ShardParts};
 pub(super) const NAME: &str = "shard-tests";
 const VNODES: u32 = 16;
 const GROUPS: u32 = 2;
-/// Nothing here takes so long.
+/// The timeout of every wait in these tests.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// Waits, but not for ever.
+/// Awaits a future and panics after `LIMIT`.
 pub(super) async fn within<F: Future>(what: &str, future: F) -> F::Output {
     match tokio::time::timeout(LIMIT, future).await {
         Ok(output) => output,
-        Err(_) => panic!("this took too long: {what}"),
+        Err(_) => panic!("timed out waiting for: {what}"),
     }
 }
 
-/// Waits until `holds`, looked at often: for what can't be watched.
+/// Polls until `holds` returns true, for state that has no notification.
 pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     within(what, async {
         while !holds() {
@@ -55,7 +55,7 @@ pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     .await;
 }
 
-/// Settings under which nothing times out by itself.
+/// Returns options under which oracle requests do not time out.
 pub(super) fn patient() -> Options {
     Options {
         ask_timeout: Duration::from_secs(60),
@@ -67,7 +67,7 @@ fn replica(group: u32, node: u32) -> u64 {
     u64::from(group * 10 + node)
 }
 
-/// Groups 1 and 2 with a replica on each node; even vnodes are of group 1, odd ones of group 2.
+/// Builds a map with groups 1 and 2 replicated on every node. Even vnodes belong to group 1, odd ones to group 2.
 fn map(nodes: u32, level: u32) -> Arc<ClusterMap> {
     let group = |id: u32| caucus_ring::Group {
         id: GroupId(id),
@@ -117,7 +117,7 @@ impl Directory for Addrs {
     }
 }
 
-/// Frames by service, as a node hands them on.
+/// Dispatches frames by service, as a node does.
 struct Desk {
     inbox: Arc<Inbox>,
     server: Arc<Server>,
@@ -132,7 +132,7 @@ impl Handler for Desk {
     }
 }
 
-/// Reports of new groups, for the test.
+/// Forwards group activations to the test.
 struct Begun(mpsc::UnboundedSender<u32>);
 
 impl Activations for Begun {
@@ -181,7 +181,7 @@ pub(super) struct Cluster {
     addrs: Arc<Addrs>,
     begun: mpsc::UnboundedSender<u32>,
     sequence: AtomicU64,
-    /// By which names are forgotten, in milliseconds.
+    /// The clock by which idempotency keys expire, in milliseconds.
     clock: Arc<AtomicU64>,
     pub(super) reach: Arc<Reach>,
 }
@@ -192,12 +192,12 @@ pub(super) fn peers(node: u32) -> Arc<Peers> {
 }
 
 impl Cluster {
-    /// Nodes 1 to `nodes`, whose groups have begun and have leaders.
+    /// Starts nodes 1 to `nodes` and waits until their groups are active and have leaders.
     pub(super) async fn start(nodes: u32, options: Options) -> Cluster {
         Cluster::start_at(FormatLevel::LATEST.number(), nodes, options).await
     }
 
-    /// The same at a format level.
+    /// Like `start`, at a given format level.
     pub(super) async fn start_at(level: u32, nodes: u32, options: Options) -> Cluster {
         let (oracle, asks) = Oracle::new();
         let (begun, mut reports) = mpsc::unbounded_channel();
@@ -227,7 +227,7 @@ impl Cluster {
         cluster
     }
 
-    /// One node, which leads both groups.
+    /// Starts one node, which leads both groups.
     pub(super) async fn one() -> Cluster {
         Cluster::start(1, patient()).await
     }
@@ -280,13 +280,13 @@ impl Cluster {
         self.nodes.insert(node, started);
     }
 
-    /// Time goes by, as far as names are concerned.
+    /// Advances the idempotency clock.
     pub(super) fn pass(&self, time: Duration) {
         self.clock
             .fetch_add(time.as_millis() as u64, Ordering::Relaxed);
     }
 
-    /// Ends all of a node but its engine.
+    /// Stops a node and returns its engine.
     pub(super) async fn stop_node(&mut self, node: u32) -> MemoryEngine {
         let stopped = self.nodes.remove(&node).unwrap();
         self.reach.remove(node);
@@ -310,7 +310,7 @@ impl Cluster {
         host.group(group, replica(group, node)).unwrap()
     }
 
-    /// The node that leads a group, once all running nodes agree on it.
+    /// Returns the node that leads a group, once all running nodes agree on it.
     pub(super) async fn leader(&self, group: u32) -> u32 {
         let agreed = || {
             let seen = self.nodes.keys().map(|node| {
@@ -339,7 +339,7 @@ impl Cluster {
         self.map.borrow().clone().unwrap()
     }
 
-    /// A key that belongs to a group, a different one for each number.
+    /// Returns a key that belongs to a group; each number yields a different key.
     pub(super) fn key(&self, group: u32, number: usize) -> Bytes {
         let map = self.map();
         let keys = (0..).map(|n| Bytes::from(format!("/dir/{n}/key")));
@@ -354,7 +354,7 @@ impl Cluster {
             .collect()
     }
 
-    /// A write with an id of its own.
+    /// Builds a write with a new request id.
     pub(super) fn write(&self, key: &Bytes, action: WriteAction) -> Write {
         Write {
             id: Some(RequestId {
@@ -392,7 +392,7 @@ impl Cluster {
         }))
     }
 
-    /// The keys from `start` to before `end` that group 1 has.
+    /// Builds a listing of group 1's keys in `start..end`.
     pub(super) fn list(&self, start: &[u8], end: &[u8]) -> Request {
         self.request(RequestBody::List(List {
             start: Bytes::copy_from_slice(start),
@@ -403,7 +403,7 @@ impl Cluster {
         }))
     }
 
-    /// To group 1, with time enough.
+    /// Builds a request to group 1 with a long deadline.
     pub(super) fn request(&self, body: RequestBody) -> Request {
         Request {
             call: 5,
@@ -415,7 +415,7 @@ impl Cluster {
         }
     }
 
-    /// Sends a request to a node, at once; the answer comes later.
+    /// Submits a request to a node without waiting for the reply.
     pub(super) fn send(&self, node: u32, request: Request) -> Pending {
         let (reply, answer) = oneshot::channel();
         let call = request.call;
@@ -423,27 +423,27 @@ impl Cluster {
             request,
             Box::new(move |answered| {
                 assert_eq!(answered.call, call);
-                // A test may have ended meanwhile.
+                // The test may have ended already.
                 let _ = reply.send(answered);
             }),
         );
         Pending(answer)
     }
 
-    /// Sends to the node that leads group 1 and waits.
+    /// Sends a request to the leader of group 1 and waits for the reply.
     pub(super) async fn ask(&self, request: Request) -> Reply {
         let leader = self.leader(1).await;
         self.send(leader, request).reply().await
     }
 }
 
-/// An answer that is to come.
+/// A pending reply.
 pub(super) struct Pending(oneshot::Receiver<Reply>);
 
 impl Pending {
     pub(super) async fn reply(self) -> Reply {
         let reply = within("a reply", self.0).await;
-        reply.expect("every request is answered")
+        reply.expect("every request gets a reply")
     }
 
     pub(super) fn is_open(&mut self) -> bool {
@@ -459,7 +459,7 @@ pub(super) fn outcome(reply: Reply) -> Outcome {
     }
 }
 
-/// The value that was found.
+/// Returns the value in a `Found` reply.
 #[track_caller]
 pub(super) fn value(reply: Reply) -> Option<Bytes> {
     match reply.body {

@@ -1,4 +1,4 @@
-//! Transactions in one group and over two, with all that can come between their steps.
+//! Tests of single-group and two-group transactions, with failures and conflicts between their steps.
 
 use bytes::Bytes;
 use caucus_api::shard::compare::{Relation, Target};
@@ -48,7 +48,7 @@ pub(super) fn read(key: &Bytes) -> Operation {
     }))
 }
 
-/// Whether a key has this many versions.
+/// Builds a compare of a key's version.
 pub(super) fn version_is(key: &Bytes, version: i64) -> Compare {
     Compare {
         span: Some(only(key)),
@@ -58,7 +58,7 @@ pub(super) fn version_is(key: &Bytes, version: i64) -> Compare {
 }
 
 impl Cluster {
-    /// Over groups 1 and 2, coordinated by group 1.
+    /// Builds a transaction over groups 1 and 2, coordinated by group 1.
     pub(super) fn over_both(&self, home: &Bytes, txn: Txn) -> Request {
         self.prepared(
             self.write(home, WriteAction::Delete(Default::default())),
@@ -66,7 +66,7 @@ impl Cluster {
         )
     }
 
-    /// The same request as another one.
+    /// Builds such a transaction with the request id of an existing write.
     fn prepared(&self, write: Write, txn: Txn) -> Request {
         let participants = [1, 2].map(|group| Participant {
             group,
@@ -85,7 +85,7 @@ impl Cluster {
         self.request(RequestBody::Write(write.encode_to_vec().into()))
     }
 
-    /// Waits until nothing stands prepared or decided on any node.
+    /// Waits until no node has a prepared or decided transaction.
     pub(super) async fn transactions_over(&self) {
         until("the end of all transactions", || {
             let shards = self.nodes.values().map(|node| &node.shard);
@@ -132,7 +132,7 @@ pub(super) fn text(value: &'static str) -> Option<Bytes> {
     Some(Bytes::from_static(value.as_bytes()))
 }
 
-/// The findings of a transaction's reads.
+/// Returns the results of a transaction's range reads.
 fn ranged(done: &TxnDone) -> impl Iterator<Item = &Ranged> {
     let answers = done.answers.iter();
     answers.filter_map(|answer| match &answer.answer {
@@ -141,7 +141,7 @@ fn ranged(done: &TxnDone) -> impl Iterator<Item = &Ranged> {
     })
 }
 
-/// The values that a transaction read.
+/// Returns the values that a transaction read.
 pub(super) fn values(done: &TxnDone) -> Vec<Vec<Bytes>> {
     let records =
         ranged(done).map(|ranged| ranged.items.iter().filter_map(|item| item.record.clone()));
@@ -168,7 +168,7 @@ async fn compares_choose_the_branch_in_one_group() {
     assert_eq!(
         values(&first),
         [[Bytes::from_static(b"first")]],
-        "it sees its own write"
+        "the transaction must see its own write"
     );
     let request = ask();
     let second = done(cluster.ask(request.clone()).await);
@@ -177,16 +177,16 @@ async fn compares_choose_the_branch_in_one_group() {
     assert!(second.revision > first.revision);
     assert_eq!(value(cluster.ask(cluster.get(&key)).await), text("second"));
     let again = done(cluster.ask(request).await);
-    assert_eq!(again, second, "the same id gets the same answer");
+    assert_eq!(again, second, "a retry must get the same response");
     assert_eq!(value(cluster.ask(cluster.get(&key)).await), text("second"));
     cluster.end().await;
 }
 
-/// Not all of a span is looked at, but what the transaction has written is part of it.
+/// A limited read skips the rest of its span, but includes the transaction's own writes.
 #[tokio::test]
-async fn the_first_keys_of_a_span_without_the_rest() {
+async fn limited_range_read_returns_the_first_keys() {
     let cluster = Cluster::one().await;
-    // With a common prefix they are all in one group.
+    // A common prefix puts all keys in one group.
     let home = cluster.key(1, 0);
     let key = |n: u32| Bytes::from([&home[..], format!("{n:02}").as_bytes()].concat());
     let keys: Vec<Bytes> = (0..20).map(|n| key(n * 2)).collect();
@@ -248,7 +248,7 @@ async fn the_first_keys_of_a_span_without_the_rest() {
 }
 
 #[tokio::test]
-async fn a_transaction_over_groups_happens_at_one_revision() {
+async fn cross_group_transaction_commits_at_one_revision() {
     for level in [PREPARED_FIRST, FormatLevel::LATEST.number()] {
         happens_at_one_revision(level).await;
     }
@@ -271,12 +271,16 @@ async fn happens_at_one_revision(level: u32) {
     for (group, key) in [(1, &mine), (2, &theirs)] {
         let before = cluster.get_of(group, key, first.revision - 1);
         let before = cluster.send(1, before).reply().await;
-        assert_eq!(value(before), None, "nothing before its revision");
+        assert_eq!(
+            value(before),
+            None,
+            "the write must not be visible before its revision"
+        );
         let at = cluster.get_of(group, key, first.revision);
         assert!(value(cluster.send(1, at).reply().await).is_some());
     }
     let again = done(cluster.ask(request).await);
-    assert_eq!(again, first, "the same id gets the same answer");
+    assert_eq!(again, first, "a retry must get the same response");
     let other = done(cluster.ask(cluster.over_both(&mine, txn)).await);
     assert_eq!(other.path, [false]);
     assert_eq!(
@@ -311,20 +315,20 @@ async fn requests_wait_for_the_end_of_a_prepared_transaction() {
     .await;
     let mut read = cluster.send(1, cluster.get_of(2, &theirs, 0));
     let mut write = cluster.send(1, cluster.put_of(2, &theirs, "c"));
-    // What it doesn't touch goes on, and so does the past.
+    // Reads of other keys and historical reads are not blocked.
     assert_eq!(cluster.read_of(2, &other).await, None);
     let past = cluster.get_of(2, &theirs, before.revision);
     assert_eq!(value(cluster.send(1, past).reply().await), text("old"));
     assert_eq!(
         cluster.read_of(1, &mine).await,
         text("a"),
-        "there it is committed"
+        "the coordinator has committed"
     );
     assert!(read.is_open() && write.is_open());
-    // Its client is told as soon as it is decided.
+    // The client gets its response as soon as the transaction is decided.
     assert!(done(txn.reply().await).problem.is_none());
     cluster.reach.open();
-    // The participant asks by itself.
+    // The participant queries the coordinator by itself.
     let read = value(read.reply().await);
     assert!([text("b"), text("c")].contains(&read), "{read:?}");
     write.reply().await;
@@ -344,18 +348,18 @@ pub(super) fn is(body: &RequestBody, matches: impl Fn(&WriteAction) -> bool) -> 
         .is_some_and(matches)
 }
 
-/// A moment at which the leader of a coordinator goes.
+/// The point at which the coordinator's leader fails.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Moment {
-    /// It has prepared, and the others are being asked.
+    /// The coordinator has prepared and is sending Prepare to the participants.
     Prepared,
-    /// The others have prepared, and it asks for the revision of the decision.
+    /// The participants have prepared, and the coordinator is requesting the commit revision.
     Deciding,
-    /// The others haven't heard of the decision.
+    /// The decision is logged, but the participants have not received it.
     Decided,
 }
 
-/// What becomes of a transaction, and of the request under its old id, when the coordinator's leader goes.
+/// Checks the outcome of a transaction, and of its retry under the same id, when the coordinator's leader fails.
 async fn coordinator_goes(level: u32, moment: Moment) {
     let mut cluster = Cluster::start_at(level, 3, patient()).await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
@@ -376,11 +380,14 @@ async fn coordinator_goes(level: u32, moment: Moment) {
     let pending = cluster.send(leader, cluster.prepared(write.clone(), txn.clone()));
     let mut held = None;
     if moment == Moment::Deciding {
-        // The attempt's name, and the revision of the other group's entry.
+        // Grant the attempt id and the revision of the participant's entry.
         for _ in 0..2 {
-            within("an ask", cluster.asks.recv()).await.unwrap().grant();
+            within("an oracle request", cluster.asks.recv())
+                .await
+                .unwrap()
+                .grant();
         }
-        held = within("the last ask", cluster.asks.recv()).await;
+        held = within("the last oracle request", cluster.asks.recv()).await;
     }
     let (group, decided) = match moment {
         Moment::Prepared => (1, false),
@@ -411,28 +418,36 @@ async fn coordinator_goes(level: u32, moment: Moment) {
             .await,
     );
     assert!(again.problem.is_none() && !again.forgotten && again.answers.len() == 2);
-    assert_eq!(cluster.read_of(1, &mine).await, text("1"), "once, in all");
-    assert_eq!(cluster.read_of(2, &theirs).await, text("1"), "once, in all");
+    assert_eq!(
+        cluster.read_of(1, &mine).await,
+        text("1"),
+        "the transaction must apply exactly once"
+    );
+    assert_eq!(
+        cluster.read_of(2, &theirs).await,
+        text("1"),
+        "the transaction must apply exactly once"
+    );
     cluster.start_node(leader, engine).await;
     cluster.end().await;
 }
 
 #[tokio::test]
-async fn a_coordinator_that_goes_before_the_decision_leaves_nothing() {
+async fn coordinator_failure_before_the_decision_aborts() {
     coordinator_goes(PREPARED_FIRST, Moment::Prepared).await;
     coordinator_goes(FormatLevel::LATEST.number(), Moment::Deciding).await;
 }
 
 #[tokio::test]
-async fn a_coordinator_that_goes_after_the_decision_leaves_all() {
+async fn coordinator_failure_after_the_decision_commits() {
     for level in [PREPARED_FIRST, FormatLevel::LATEST.number()] {
         coordinator_goes(level, Moment::Decided).await;
     }
 }
 
-/// Nothing of it stands in the coordinator's state yet: only the driver knows that it isn't aborted.
+/// The coordinator's state has no record of the attempt yet, so only the driver knows that it is not aborted.
 #[tokio::test]
-async fn a_participant_that_asks_while_it_is_being_decided_waits() {
+async fn participant_waits_while_the_coordinator_is_deciding() {
     let mut cluster = Cluster::one().await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     let (asked, mut asks) = tokio::sync::mpsc::unbounded_channel();
@@ -449,10 +464,15 @@ async fn a_participant_that_asks_while_it_is_being_decided_waits() {
     };
     let pending = cluster.send(1, cluster.over_both(&mine, txn));
     for _ in 0..2 {
-        within("an ask", cluster.asks.recv()).await.unwrap().grant();
+        within("an oracle request", cluster.asks.recv())
+            .await
+            .unwrap()
+            .grant();
     }
-    let last = within("the last ask", cluster.asks.recv()).await.unwrap();
-    // The second question comes after the answer to the first.
+    let last = within("the last oracle request", cluster.asks.recv())
+        .await
+        .unwrap();
+    // The second status request follows the response to the first.
     for _ in 0..2 {
         within("a question", asks.recv()).await.unwrap();
     }
@@ -465,7 +485,7 @@ async fn a_participant_that_asks_while_it_is_being_decided_waits() {
 }
 
 #[tokio::test]
-async fn a_participant_without_a_leader_fails_the_transaction_for_certain() {
+async fn leaderless_participant_fails_the_transaction_definitely() {
     let cluster = Cluster::one().await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     cluster.reach.gate(|group, _| group != 2);
@@ -486,7 +506,7 @@ async fn a_participant_without_a_leader_fails_the_transaction_for_certain() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn transactions_that_meet_all_happen_once_and_readers_see_them_whole() {
+async fn conflicting_transactions_commit_once_and_atomically() {
     for level in [PREPARED_FIRST, FormatLevel::LATEST.number()] {
         all_happen_once(level).await;
     }
@@ -528,9 +548,9 @@ async fn all_happen_once(level: u32) {
     cluster.end().await;
 }
 
-/// Each write in a log takes a revision, also one that is refused there.
+/// Every write in the log takes a revision, even a rejected one.
 #[tokio::test]
-async fn those_that_wait_for_one_key_do_not_all_enter_the_log_at_each_turn() {
+async fn waiters_for_one_key_do_not_all_reenter_the_log() {
     const WAITERS: u64 = 64;
     let cluster = Cluster::one().await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
@@ -543,14 +563,14 @@ async fn those_that_wait_for_one_key_do_not_all_enter_the_log_at_each_turn() {
         assert!(done(pending.reply().await).problem.is_none());
     }
     assert_eq!(cluster.read_of(2, &theirs).await, text("64"));
-    // Of each its name, four steps, and what is refused of entries that are under way together.
+    // Each transaction takes an attempt id, four steps, and some rejections among concurrent entries.
     let granted = cluster.oracle.last();
     assert!(granted <= 10 * WAITERS, "{granted} revisions");
     cluster.end().await;
 }
 
 #[tokio::test]
-async fn a_revision_that_is_compacted_cannot_be_read() {
+async fn compacted_revision_cannot_be_read() {
     let cluster = Cluster::one().await;
     let key = cluster.key(1, 0);
     let first = cluster.ask(cluster.put(&key, "one")).await.revision;

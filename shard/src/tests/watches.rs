@@ -1,4 +1,4 @@
-//! Watching a group: what its leader tells a router, question by question.
+//! Tests of the long-poll watch protocol between a router and a group's leader.
 
 use bytes::Bytes;
 use caucus_api::shard::{
@@ -31,7 +31,7 @@ impl Watcher {
         })
     }
 
-    /// Begins to watch, from now on.
+    /// Starts a watch session at the current revision.
     fn begin(&mut self, add: Vec<Interest>) -> RequestBody {
         self.next(Follow {
             anew: true,
@@ -71,7 +71,7 @@ fn followed(reply: Reply) -> Followed {
     }
 }
 
-/// Revision, value and value before, of each event.
+/// Returns the revision, value and previous value of each event.
 fn seen(followed: &Followed) -> Vec<(u64, Option<Bytes>, Option<Bytes>)> {
     let value = |stored: &Bytes| match stored.is_empty() {
         true => None,
@@ -88,7 +88,7 @@ fn text(text: &'static str) -> Option<Bytes> {
 }
 
 #[tokio::test]
-async fn a_question_waits_for_what_is_watched() {
+async fn poll_waits_for_a_watched_change() {
     let cluster = Cluster::one().await;
     let (key, other) = (cluster.key(1, 0), cluster.key(1, 1));
     let mut watcher = Watcher::new();
@@ -124,7 +124,7 @@ async fn a_question_waits_for_what_is_watched() {
 }
 
 #[tokio::test]
-async fn a_second_question_answers_the_first_and_a_gap_is_noticed() {
+async fn second_poll_completes_the_first_and_a_gap_is_detected() {
     let cluster = Cluster::one().await;
     let (key, other) = (cluster.key(1, 0), cluster.key(1, 1));
     let mut watcher = Watcher::new();
@@ -160,13 +160,13 @@ async fn a_second_question_answers_the_first_and_a_gap_is_noticed() {
 }
 
 #[tokio::test]
-async fn an_idle_group_shows_that_nothing_follows() {
+async fn idle_group_advances_its_resolved_revision() {
     let cluster = Cluster::one().await;
     let mine = cluster.key(1, 0);
     let mut watcher = Watcher::new();
     let begin = watcher.begin(vec![all_of(&cluster, 1)]);
     let begin = cluster.send(1, cluster.request(begin));
-    // Revisions are granted elsewhere.
+    // Another group takes a revision.
     let theirs = Request {
         group: 2,
         ..cluster.put(&cluster.key(2, 0), "x")
@@ -189,7 +189,7 @@ async fn an_idle_group_shows_that_nothing_follows() {
 }
 
 #[tokio::test]
-async fn a_prepared_transaction_holds_later_changes_back() {
+async fn prepared_transaction_holds_back_later_changes() {
     let cluster = Cluster::one().await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     let other = cluster.key(2, 1);
@@ -200,7 +200,7 @@ async fn a_prepared_transaction_holds_later_changes_back() {
     let mut watcher = Watcher::new();
     let begin = watcher.begin(vec![all_of(&cluster, 2)]);
     let mut told = cluster.send(1, of_two(begin));
-    // The participant hears of no commit.
+    // The participant does not receive the commit.
     cluster.reach.gate(|_, body| {
         let RequestBody::Write(write) = body else {
             return true;
@@ -222,7 +222,10 @@ async fn a_prepared_transaction_holds_later_changes_back() {
     };
     let later = outcome(cluster.send(1, later).reply().await).revision;
     assert!(later > done.revision);
-    assert!(told.is_open(), "it would come before what happened before");
+    assert!(
+        told.is_open(),
+        "the later change must not precede the earlier commit"
+    );
     cluster.reach.open();
     let mut events = Vec::new();
     while events.len() < 2 {
@@ -241,7 +244,7 @@ async fn a_prepared_transaction_holds_later_changes_back() {
 }
 
 #[tokio::test]
-async fn changes_that_left_memory_are_read_from_the_index() {
+async fn changes_evicted_from_memory_are_read_from_the_index() {
     let mut cluster = Cluster::one().await;
     let (key, other) = (cluster.key(1, 0), cluster.key(1, 1));
     let mut expected = Vec::new();
@@ -282,7 +285,7 @@ async fn changes_that_left_memory_are_read_from_the_index() {
         revision: expected[1].0,
     });
     cluster.ask(cluster.request(compact)).await;
-    // Of the compacted revision itself the changes are kept, with what was before.
+    // The changes of the compacted revision itself are kept, with their previous records.
     let told = followed(cluster.ask(replay(expected[0].0)).await);
     assert_eq!(seen(&told), expected[1..]);
 
@@ -306,8 +309,8 @@ async fn changes_that_left_memory_are_read_from_the_index() {
     cluster.end().await;
 }
 
-/// The removals of an earlier release from the index of group 1 on the only node: also what happened at the revision
-/// that was compacted, and any note of what is gone.
+/// Compacts group 1's change index on the only node like an earlier release, which also removed the changes of the
+/// compacted revision and the compaction marker.
 fn remove_as_before(cluster: &Cluster, upto: u64) {
     let group = cluster.group(1, 1);
     let storage = group.view().storage();
@@ -318,7 +321,7 @@ fn remove_as_before(cluster: &Cluster, upto: u64) {
 }
 
 #[tokio::test]
-async fn a_new_leader_goes_on_where_the_old_one_stopped() {
+async fn watch_resumes_on_a_new_leader() {
     let mut cluster = Cluster::start(3, patient()).await;
     let key = cluster.key(1, 0);
     let old = cluster.leader(1).await;

@@ -1,4 +1,4 @@
-//! One attempt of a transaction over groups, from Prepared to the answer.
+//! One attempt of a cross-group transaction, from Prepared to the response.
 
 use std::time::Duration;
 
@@ -15,28 +15,28 @@ use crate::caller::Caller;
 use crate::state::txn;
 use crate::write::job::WriteJob;
 
-/// Of a request's time, this is kept for the steps after the last Prepare.
+/// The part of a request's time that is reserved for the steps after the last Prepare.
 const DECIDE_RESERVE: Duration = Duration::from_millis(500);
-/// A step that ends an attempt may take this long before it is left to recovery.
+/// The timeout of a step that ends an attempt, after which recovery takes over.
 pub(super) const END_WAIT: Duration = Duration::from_secs(10);
-/// A transaction that met an older one pauses this long, so that it doesn't meet it again at once.
+/// The backoff after a conflict with an older transaction, which avoids an immediate second conflict.
 pub(super) const CONFLICT_PAUSE: Duration = Duration::from_millis(2);
 
-/// The end of an attempt.
+/// The outcome of an attempt.
 pub(super) enum End {
-    /// Answered so.
+    /// The attempt finished with this response.
     Answer(TxnDone),
-    /// Not committed, certainly.
+    /// The attempt definitely did not commit.
     Failed(Failure),
-    /// Nobody here knows: another leader takes it up.
+    /// The outcome is unknown here; another leader resolves the attempt.
     Lost(Failure),
 }
 
-/// A reason for a participant not to be prepared.
+/// The reason a participant did not prepare.
 pub(super) enum No {
-    /// The transaction asks for what can't be.
+    /// An operation or compare is invalid.
     Problem(Problem),
-    /// It would change nothing.
+    /// The transaction would be a no-op.
     Spared,
     Failure(Failure),
 }
@@ -45,7 +45,7 @@ impl TxnCoordinator {
     pub(super) async fn run(&self, job: WriteJob, live: Live, priority: u64, part: Part) {
         let Some((write, prepare)) = decode(&job) else {
             return job.caller.fail(Failure::Internal(
-                "a transaction that was read once".to_owned(),
+                "failed to decode a previously validated transaction".to_owned(),
             ));
         };
         let begun = Instant::now();
@@ -59,7 +59,7 @@ impl TxnCoordinator {
         }
     }
 
-    /// Tells the client how a transaction has ended that was taken up at a time.
+    /// Reports a transaction's outcome to its caller. `begun` is its start time.
     pub(super) fn tell(&self, caller: Caller, end: End, begun: Instant) {
         let meters = &self.parts.replica.meters;
         match end {
@@ -79,7 +79,7 @@ impl TxnCoordinator {
         }
     }
 
-    /// The same request with the age of its first attempt.
+    /// Retries a request with the priority of its first attempt.
     async fn begin_anew(
         &self,
         mut job: WriteJob,
@@ -110,7 +110,9 @@ impl TxnCoordinator {
     ) -> End {
         let attempt = live.attempt;
         let Some(tree) = &prepare.txn else {
-            return End::Failed(Failure::Invalid("there is no transaction".to_owned()));
+            return End::Failed(Failure::Invalid(
+                "the request has no transaction".to_owned(),
+            ));
         };
         planted::at(planted::TXN_COORDINATOR_PREPARED);
         let mut parts = vec![own];
@@ -147,9 +149,9 @@ impl TxnCoordinator {
         match self.propose_step(decided, deadline).await {
             Ok(ReplyBody::Txn(done)) => self.finish(write, prepare, attempt, done, deadline).await,
             Ok(_) => End::Lost(Failure::Internal(
-                "a decision was answered with nothing".to_owned(),
+                "unexpected response to a commit decision".to_owned(),
             )),
-            // Somebody has aborted it.
+            // Another task has aborted the attempt.
             Err(Failure::Conflict) => End::Failed(Failure::Conflict),
             Err(Failure::Deadline { unknown: false }) => {
                 let failure = Failure::Deadline { unknown: false };
@@ -187,7 +189,7 @@ impl TxnCoordinator {
         join_all(asks).await
     }
 
-    /// What a group says to a Prepare.
+    /// Sends a Prepare to a group and returns its vote.
     pub(super) async fn ask_to_prepare(
         &self,
         group: u32,
@@ -197,7 +199,7 @@ impl TxnCoordinator {
         let ask = RequestBody::Write(encoded);
         match self.ask_group(group, ask, deadline).await {
             Ok(ReplyBody::Prepared(part)) => Ok(part),
-            // It couldn't look at a compare, and is not prepared.
+            // The group could not evaluate a compare, and did not prepare.
             Ok(ReplyBody::Txn(TxnDone {
                 problem: Some(problem),
                 ..
@@ -220,7 +222,7 @@ impl TxnCoordinator {
         groups.filter(move |group| *group != own)
     }
 
-    /// Ends an attempt that asks for what can't be.
+    /// Aborts an attempt that has an invalid operation.
     async fn refuse(
         &self,
         write: &Write,
@@ -237,7 +239,7 @@ impl TxnCoordinator {
         }
     }
 
-    /// Ends an attempt that isn't decided. What the client is told holds only if that is in the log.
+    /// Aborts an undecided attempt. The failure is definite only once the abort is in the log.
     async fn abort(&self, write: &Write, prepare: &Prepare, attempt: u64, failure: Failure) -> End {
         let aborted = step(write, WriteAction::Abort(Abort { attempt }));
         let deadline = Instant::now() + END_WAIT;
@@ -252,7 +254,7 @@ impl TxnCoordinator {
         End::Failed(definite(failure))
     }
 
-    /// After the decision: commits everywhere, collects the answers, forgets.
+    /// Completes a decided attempt: commits in all groups, collects the responses, and forgets the decision.
     pub(super) async fn finish(
         &self,
         write: &Write,
@@ -264,7 +266,7 @@ impl TxnCoordinator {
         planted::at(planted::TXN_DECIDED);
         let (revision, path) = (decided.revision, decided.path.clone());
         let forgotten = decided.forgotten;
-        // Commits go on after the client's time is up.
+        // The commits continue after the client's deadline.
         let (this, context) = (
             self.clone(),
             (write.clone(), txn::without_tree(prepare), path.clone()),
@@ -275,10 +277,12 @@ impl TxnCoordinator {
                 .await
         });
         let Some(tree) = &prepare.txn else {
-            return End::Failed(Failure::Invalid("there is no transaction".to_owned()));
+            return End::Failed(Failure::Invalid(
+                "the request has no transaction".to_owned(),
+            ));
         };
         if !forgotten && let Some(answers) = txn::known(tree, &path, &decided.answers) {
-            // The decision is in the log, and the locks hide what isn't committed yet.
+            // The decision is in the log, and the locks hide the groups that have not committed yet.
             return End::Answer(TxnDone {
                 revision,
                 path,
@@ -304,7 +308,7 @@ impl TxnCoordinator {
                     ..done
                 })
             }
-            // An earlier driver had the answers: they are read again.
+            // An earlier driver received the responses, so reconstruct them from the history.
             Some(_) | None => match self.read_again(write, prepare, revision, deadline).await {
                 Ok(done) => End::Answer(done),
                 Err(failure) => End::Lost(unknown(failure)),
@@ -312,8 +316,8 @@ impl TxnCoordinator {
         }
     }
 
-    /// Commits in all other participants; their answers, `None` from those that had committed before or
-    /// could not be reached. If all have confirmed, the decision is forgotten.
+    /// Commits in all other participants and returns their responses, with `None` for those that had already committed
+    /// or were unreachable. Forgets the decision if all have confirmed.
     pub(super) async fn commit_others(
         &self,
         write: &Write,
@@ -340,7 +344,7 @@ impl TxnCoordinator {
             }
         });
         let replies = join_all(asks).await;
-        // One that is gone had committed before.
+        // A removed group had already committed.
         let mut answered = replies.iter().zip(self.others_of(prepare));
         let confirmed = answered
             .all(|(reply, group)| matches!(reply, Ok(ReplyBody::Txn(_))) || self.is_gone(group));
@@ -356,12 +360,12 @@ impl TxnCoordinator {
     }
 }
 
-/// Of a request's time, what is kept for the steps after the last Prepare.
+/// Returns the part of the remaining time that is reserved for the steps after the last Prepare.
 pub(super) fn reserve(deadline: Instant) -> Duration {
     DECIDE_RESERVE.min(deadline.saturating_duration_since(Instant::now()) / 4)
 }
 
-/// A step of a transaction, with the keys of the request that it belongs to.
+/// Builds a transaction step with the id and key of its request.
 pub(super) fn step(write: &Write, action: WriteAction) -> Write {
     Write {
         action: Some(action),
@@ -374,7 +378,7 @@ pub(super) fn decode(job: &WriteJob) -> Option<(Write, Prepare)> {
     take_apart(Write::decode(job.encoded.clone()).ok()?)
 }
 
-/// A transaction over groups, and the write that it came with.
+/// Splits a write into its envelope and its Prepare, if it is a cross-group transaction.
 pub(super) fn take_apart(mut write: Write) -> Option<(Write, Prepare)> {
     match write.action.take() {
         Some(WriteAction::Prepare(prepare)) => Some((write, prepare)),
@@ -382,7 +386,7 @@ pub(super) fn take_apart(mut write: Write) -> Option<(Write, Prepare)> {
     }
 }
 
-/// A participant's failure leaves nothing behind: the attempt was aborted.
+/// Marks a participant's failure as definite, because the attempt was aborted.
 pub(super) fn definite(failure: Failure) -> Failure {
     match failure {
         Failure::Unavailable { reason, .. } => Failure::Unavailable {
@@ -394,7 +398,7 @@ pub(super) fn definite(failure: Failure) -> Failure {
             reason,
             unknown: false,
         },
-        // Of the participant, not of this group.
+        // These failures refer to the participant, not to this group.
         Failure::NotLeader { .. } | Failure::NoReplica => Failure::Unavailable {
             reason: "a participant of the transaction has no leader".to_owned(),
             unknown: false,

@@ -1,5 +1,5 @@
-//! A transaction read as of a revision: what its compares find, where its path leads, what its operations
-//! answer; in all groups, and without changing anything.
+//! Evaluates a transaction at a revision in all its groups, without changing anything: its compares, its path and its
+//! responses.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +14,8 @@ use crate::read::ReadRequest;
 use crate::state::txn;
 
 impl TxnCoordinator {
-    /// The answer of a transaction on the state as of `base`, without a revision of its own; `None` if the
-    /// groups' parts don't make an answer.
+    /// Returns a transaction's response on the state at `base`, without a revision of its own. Returns `None` if the
+    /// groups' results do not form a response.
     pub(super) async fn evaluate(
         &self,
         write: &Write,
@@ -33,7 +33,7 @@ impl TxnCoordinator {
             ..Evaluate::default()
         };
         let path = match txn::has_compares(tree) {
-            // Nothing is to be known before the branch is.
+            // Without compares the path is already known.
             false => txn::path(tree, &[]),
             true => {
                 let found = self.ask_all(write, prepare, &evaluate, deadline).await?;
@@ -44,7 +44,7 @@ impl TxnCoordinator {
                 let Some(parts) = parts.collect::<Option<Vec<_>>>() else {
                     return Ok(None);
                 };
-                // A compare that a group couldn't look at holds no more than it fails.
+                // A compare that a group could not evaluate is neither true nor false.
                 if let Some(problem) = parts.iter().flat_map(|part| &part.problems).next() {
                     return Ok(Some(refused(*problem)));
                 }
@@ -62,7 +62,7 @@ impl TxnCoordinator {
                 return Ok(None);
             };
             if done.forgotten {
-                // No frame could carry it.
+                // The response was too large for a frame.
                 return Ok(Some(refused(Problem {
                     operation: 0,
                     kind: ProblemKind::TooManyBytes as i32,
@@ -84,7 +84,7 @@ impl TxnCoordinator {
         }))
     }
 
-    /// A transaction of this group, as one over groups with a single participant.
+    /// Wraps a single-group transaction as a cross-group one with a single participant.
     pub(super) fn alone(&self, write: &Write, tree: &Txn) -> Result<Prepare, Failure> {
         let scope = self.parts.replica.published.scope();
         let routing = scope.routing(write.rules_version)?;
@@ -101,7 +101,7 @@ impl TxnCoordinator {
         })
     }
 
-    /// The answers of all participants.
+    /// Sends an evaluation to all participants and returns their responses.
     pub(super) async fn ask_all(
         &self,
         write: &Write,

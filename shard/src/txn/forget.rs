@@ -1,4 +1,4 @@
-//! Decisions that all have confirmed are forgotten together: an entry under way leaves time for many.
+//! Forgets confirmed decisions in batches, so that many share one log entry.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use tokio::time::{Instant, sleep};
 use super::TxnCoordinator;
 use super::attempt::END_WAIT;
 
-/// Meanwhile others come.
+/// The time for which decisions accumulate before a batch is proposed.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Of one group. As many as stand in its state, at most.
+/// One group's decisions that are waiting to be forgotten; at most as many as its state holds.
 #[derive(Debug, Default)]
 pub(super) struct Forgetting(Mutex<State>);
 
@@ -24,28 +24,28 @@ struct State {
 }
 
 impl Forgetting {
-    /// Whether somebody has to begin.
+    /// Adds a decision. Returns whether the caller must start the batching task.
     fn add(&self, attempt: u64) -> bool {
-        let mut state = self.0.lock().expect("no panic under this lock");
+        let mut state = self.0.lock().expect("the mutex is not poisoned");
         state.attempts.push(attempt);
         !std::mem::replace(&mut state.is_running, true)
     }
 
-    /// Those that have come since; none: whoever asks has ended.
+    /// Takes the queued decisions. An empty result marks the batching task as stopped.
     fn take(&self) -> Vec<u64> {
-        let mut state = self.0.lock().expect("no panic under this lock");
+        let mut state = self.0.lock().expect("the mutex is not poisoned");
         state.is_running = !state.attempts.is_empty();
         std::mem::take(&mut state.attempts)
     }
 }
 
 impl TxnCoordinator {
-    /// Has the group forget a decision soon, and doesn't wait for it: the last answer may have taken all of the time. Should
-    /// it fail, recovery asks the others again.
+    /// Forgets a decision in the background, because the last commit may have used up the deadline. If that fails,
+    /// recovery contacts the participants again.
     pub(super) fn forget(&self, attempt: u64) {
         let this = self.clone();
         if !self.settles() {
-            // An older release forgets one at a time.
+            // An older release forgets one decision at a time.
             tokio::spawn(async move { this.forget_now(attempt, Vec::new()).await });
             return;
         }

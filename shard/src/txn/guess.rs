@@ -1,8 +1,8 @@
-//! Transactions over groups that may change nothing. The leaders of their groups are asked what they would do, before
-//! anything is locked or has a revision.
+//! The no-op check of cross-group transactions. The groups' leaders predict the outcome before anything is locked or
+//! gets a revision.
 //!
-//! As in one group (`spared`) that is a guess. One question to each group tells nearly always: after it the branch is known,
-//! and mostly whether that writes.
+//! As in a single group, the prediction is not a proof. One request per group almost always suffices: it determines the
+//! branch, and usually whether that branch writes.
 
 use std::time::Duration;
 
@@ -16,17 +16,17 @@ use super::attempt::take_apart;
 use crate::state::txn;
 use crate::write::job::WriteJob;
 
-/// After this time without an answer it is executed.
+/// The timeout of the check, after which the transaction is executed.
 const GUESS_MAX: Duration = Duration::from_millis(250);
 
 impl TxnCoordinator {
-    /// Answers `spared` if a transaction would change nothing, as far as is known; else it is executed.
+    /// Replies `Spared` if a transaction appears to be a no-op, and executes it otherwise.
     pub(crate) fn guess(&self, job: WriteJob, write: Write) {
         let Some((write, prepare)) = take_apart(write) else {
             return self.send(job);
         };
         let settles = self.settles();
-        // Then each group says so when it is to prepare.
+        // In this case each group performs the check when it receives the Prepare.
         if settles && prepare.txn.as_ref().is_some_and(changes_if_all_hold) {
             return self.settle(job, (write, prepare), true);
         }
@@ -49,7 +49,7 @@ impl TxnCoordinator {
         });
     }
 
-    /// `None`: somebody didn't say.
+    /// Whether a transaction appears to be a no-op; `None` if a group gave no usable response.
     async fn changes_nothing(
         &self,
         write: &Write,

@@ -1,13 +1,13 @@
-//! The attempts that tasks of this leader work on.
+//! The attempts that this leader's tasks are driving.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// See the module. Of one replica, for all that ask how an attempt stands.
+/// The attempts that one replica is driving. Status requests consult this set.
 #[derive(Debug, Default)]
 pub(crate) struct LiveAttempts(Mutex<HashSet<u64>>);
 
-/// As long as it lives, nobody else takes up the attempt, and nobody takes it for aborted.
+/// A guard that owns an attempt. While it exists, no other task drives the attempt or presumes it aborted.
 pub(crate) struct Live {
     all: Arc<LiveAttempts>,
     pub(super) attempt: u64,
@@ -15,10 +15,10 @@ pub(crate) struct Live {
 
 impl LiveAttempts {
     fn lock(&self) -> MutexGuard<'_, HashSet<u64>> {
-        self.0.lock().expect("no panic under this lock")
+        self.0.lock().expect("the mutex is not poisoned")
     }
 
-    /// `None`: somebody works on it.
+    /// Claims an attempt. Returns `None` if another task is driving it.
     pub(super) fn take(self: &Arc<Self>, attempt: u64) -> Option<Live> {
         self.lock().insert(attempt).then(|| Live {
             all: self.clone(),
@@ -26,7 +26,7 @@ impl LiveAttempts {
         })
     }
 
-    /// Whether somebody works on it.
+    /// Whether a task is driving the attempt.
     pub(crate) fn has(&self, attempt: u64) -> bool {
         self.lock().contains(&attempt)
     }

@@ -1,16 +1,16 @@
-//! Two-phase commit: transactions over groups, as the coordinator's leader drives them from its Prepare to the answer;
-//! and writes that wait for a lock.
+//! Two-phase commit: the coordinator's leader drives a cross-group transaction from Prepare to the response. This
+//! module also parks writes that wait for a lock.
 //!
 //! ```text
-//!  sequencer ─▶ Prepared here ─▶ Prepare there ─▶ Decide here ─▶ Commit there ─▶ answer ─▶ Forget here
-//!                                     │ no, or no answer
-//!                                     └▶ Abort here ─▶ Abort there ─▶ a new attempt, or a failure
+//!  sequencer ─▶ local Prepare ─▶ remote Prepare ─▶ local Decide ─▶ remote Commit ─▶ respond ─▶ local Forget
+//!                                     │ no, or no response
+//!                                     └▶ local Abort ─▶ remote Abort ─▶ a new attempt, or a failure
 //! ```
 //!
-//! That is how it goes up to format level 4; later the coordinator prepares nothing itself: `settle`.
+//! This is the protocol up to format level 4. From level 5 the coordinator does not prepare; see `settle`.
 //!
-//! Memory is only a cache: [`recover`](TxnCoordinator::recover) finds transactions in the state that no driver
-//! of this leader works on, and ends them (protocols.md §6). A client is told "committed" only of what is
+//! In-memory state is only a cache: [`recover`](TxnCoordinator::recover) finds transactions in the state that no driver
+//! on this leader owns, and resolves them (protocols.md §6). A commit is reported to the client only after it is
 //! applied in the coordinator's log.
 
 mod attempt;
@@ -47,15 +47,15 @@ use crate::state::{PreparedTxns, txn};
 use crate::write::job::{Step, WriteJob, WriteKeys};
 use crate::write::revisions::Revisions;
 
-/// Writes of a group that may wait for locks.
+/// The maximum number of writes per group that wait for locks.
 const WAITING_MAX: usize = 4096;
-/// Transactions over groups that a leader drives at a time.
+/// The maximum number of cross-group transactions that a leader drives at a time.
 const DRIVING_MAX: usize = 4096;
 
-/// The way to the leaders of other groups.
+/// A client for the leaders of other groups.
 pub trait OtherGroups: Send + Sync + 'static {
-    /// Asks the leader of a group, again until there is an answer or the deadline passes. All that is
-    /// sent this way may be sent twice.
+    /// Sends a request to a group's leader, retrying until it gets a response or the deadline passes. The request must
+    /// be idempotent.
     fn ask(
         &self,
         group: u32,
@@ -63,10 +63,10 @@ pub trait OtherGroups: Send + Sync + 'static {
         deadline: Instant,
     ) -> BoxFuture<'static, Result<Reply, Failure>>;
 
-    /// Whether a group was emptied and is gone, for good. `false` also if that isn't known here yet.
+    /// Whether a group was emptied and permanently removed. Also `false` if this node does not know of the removal yet.
     fn is_gone(&self, group: u32) -> bool;
 
-    /// Executes a transaction as a client would, over whatever groups its keys are in.
+    /// Executes a transaction as a client would, across all groups that own its keys.
     fn transact(&self, txn: Txn, deadline: Instant)
     -> BoxFuture<'static, Result<TxnDone, Failure>>;
 }
@@ -113,14 +113,14 @@ impl TxnCoordinator {
         }
     }
 
-    /// Puts a write into the queue again: it gets a new revision.
+    /// Queues a write, which then gets a new revision.
     pub(crate) fn send(&self, job: WriteJob) {
         if let Err(full) = self.parts.writes.try_send(job) {
             full.into_inner().caller.fail(queue_is_full("writes"));
         }
     }
 
-    /// The same when an attempt has ended. Meanwhile it has no revision.
+    /// Queues a write once an attempt has released its locks. The write has no revision while it waits.
     pub(crate) fn when_unlocked(&self, job: WriteJob, attempt: u64) {
         let replica = self.parts.replica.clone();
         self.send_after(job, async move {
@@ -129,7 +129,8 @@ impl TxnCoordinator {
         });
     }
 
-    /// The same when what is in its way is over. It fails if its deadline comes first, or if too many wait.
+    /// Queues a write once `over` completes. The write fails if its deadline passes first or too many writes are
+    /// waiting.
     pub(crate) fn send_after(
         &self,
         job: WriteJob,
@@ -138,7 +139,7 @@ impl TxnCoordinator {
         let Ok(place) = self.parts.waiting.clone().try_acquire_owned() else {
             return job
                 .caller
-                .fail(Failure::Busy("writes that wait for locks".to_owned()));
+                .fail(Failure::Busy("writes blocked by locks".to_owned()));
         };
         let this = self.clone();
         tokio::spawn(async move {
@@ -147,30 +148,30 @@ impl TxnCoordinator {
             match in_time {
                 true => this.send(job),
                 false => job.caller.fail(Failure::Unavailable {
-                    reason: "a transaction over several groups isn't decided yet".to_owned(),
+                    reason: "blocked by an undecided cross-group transaction".to_owned(),
                     unknown: false,
                 }),
             }
         });
     }
 
-    /// Drives a transaction that is prepared here; `false` in between: somebody does already.
+    /// Drives a locally prepared transaction, unless another task already drives it.
     pub(crate) fn drive(&self, job: WriteJob, attempt: u64, priority: u64, part: Part) {
         let Some(live) = self.take(attempt) else {
-            // The same request again; when its attempt has ended, its outcome is known.
+            // A duplicate request. Its outcome is known once the running attempt has ended.
             return self.when_unlocked(job, attempt);
         };
         let this = self.clone();
         tokio::spawn(async move { this.run(job, live, priority, part).await });
     }
 
-    /// Answers a transaction again that was executed before.
+    /// Reconstructs the response to a transaction that was already executed.
     pub(crate) fn replay(&self, job: WriteJob, outcome: Outcome) {
         let this = self.clone();
         tokio::spawn(async move { this.answer_again(job, outcome.revision).await });
     }
 
-    /// The transactions over groups that stand here.
+    /// Returns the group's prepared and decided cross-group transactions.
     pub(crate) fn prepared(&self) -> &PreparedTxns {
         self.parts.replica.published.prepared()
     }
@@ -179,7 +180,7 @@ impl TxnCoordinator {
         self.parts.replica.driven.take(attempt)
     }
 
-    /// A step in this group's log.
+    /// Proposes a step in this group's log.
     pub(crate) async fn propose_step(
         &self,
         write: Write,
@@ -190,7 +191,7 @@ impl TxnCoordinator {
             .await
     }
 
-    /// A write of this leader itself.
+    /// Submits an internal write of this leader and waits for its result.
     async fn propose(
         &self,
         encoded: Bytes,
@@ -209,7 +210,7 @@ impl TxnCoordinator {
             encoded,
             deadline,
         };
-        // It is worth waiting for: it ends what is already in the state.
+        // Wait for queue space, because the step finishes work that is already in the state.
         let sent = timeout_at(deadline, self.parts.writes.send(job)).await;
         if !matches!(sent, Ok(Ok(()))) {
             return Err(Failure::Deadline { unknown: false });
@@ -217,8 +218,8 @@ impl TxnCoordinator {
         body(answer.await.ok())
     }
 
-    /// A transaction of this group alone that its leader makes by itself, in this term or not at all. It
-    /// may be applied though this fails.
+    /// Executes an internal single-group transaction, only in `term`. The transaction may be applied even if this call
+    /// fails.
     pub(crate) async fn run_local_txn(
         &self,
         tree: Txn,
@@ -240,7 +241,7 @@ impl TxnCoordinator {
         }
     }
 
-    /// The same in another group, whoever leads it.
+    /// Executes an internal single-group transaction in another group, under any leader.
     pub(crate) async fn run_txn_in(
         &self,
         group: u32,
@@ -256,7 +257,7 @@ impl TxnCoordinator {
         let scope = self.parts.replica.published.scope();
         let routing = scope.routing.as_ref().ok_or(Failure::Moved { epoch: 0 })?;
         Ok(Write {
-            // It isn't remembered.
+            // Internal writes are not de-duplicated.
             id: Some(RequestId::default()),
             rules_version: routing.rules.version(),
             action: Some(WriteAction::Own(tree)),
@@ -264,7 +265,7 @@ impl TxnCoordinator {
         })
     }
 
-    /// A transaction over any groups, as a client's.
+    /// Executes a transaction across any groups, as a client would.
     pub(crate) async fn run_global_txn(
         &self,
         tree: Txn,
@@ -273,7 +274,7 @@ impl TxnCoordinator {
         self.parts.others.transact(tree, deadline).await
     }
 
-    /// A question to this group's own state.
+    /// Reads this group's own state.
     async fn read_state(
         &self,
         what: ReadRequest,
@@ -297,7 +298,7 @@ impl TxnCoordinator {
         body(Some(self.ask(group, ask, deadline).await?))
     }
 
-    /// As the leader of a group says it.
+    /// Sends a request to a group's leader and returns the whole reply.
     pub(crate) async fn ask(
         &self,
         group: u32,
@@ -307,7 +308,7 @@ impl TxnCoordinator {
         self.parts.others.ask(group, ask, deadline).await
     }
 
-    /// See [`OtherGroups::is_gone`]. Nothing stood prepared or decided in it when it went, and no key was left.
+    /// Calls [`OtherGroups::is_gone`]. A removed group had no keys and no prepared or decided transactions.
     pub(crate) fn is_gone(&self, group: u32) -> bool {
         self.parts.others.is_gone(group)
     }
@@ -321,7 +322,7 @@ fn body(reply: Option<Reply>) -> Result<ReplyBody, Failure> {
     match reply.and_then(|reply| reply.body) {
         Some(ReplyBody::Error(error)) => Err(error.into()),
         Some(body) => Ok(body),
-        // Nobody is left who could answer: the node is being stopped.
+        // The reply was dropped, which means that the node is stopping.
         None => Err(Failure::Unavailable {
             reason: "the node is stopping".to_owned(),
             unknown: true,
@@ -333,7 +334,7 @@ fn done(body: ReplyBody) -> Result<TxnDone, Failure> {
     match body {
         ReplyBody::Txn(done) => Ok(done),
         _ => Err(Failure::Internal(
-            "a transaction was answered with something else".to_owned(),
+            "unexpected response to a transaction".to_owned(),
         )),
     }
 }

@@ -1,8 +1,8 @@
-//! Names for attempts that their coordinator doesn't prepare: revisions that nothing else gets.
+//! Ids for attempts that their coordinator does not prepare. Each id is a revision that nothing else uses.
 //!
-//! They are asked for ahead, so that no transaction waits for one while others come: twice as many as the last time, as
-//! long as they are needed. A revision without a change is nothing to anybody, but a store that counts by revisions what
-//! it keeps should not lose many at once.
+//! Ids are prefetched in blocks that double in size while they are needed, so that transactions rarely wait for one.
+//! Unused revisions are harmless, but the block size is capped, because a store may retain history by a count of
+//! revisions.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::write::revisions::Revisions;
 
 const STOCK_MAX: u32 = 256;
-/// After a refusal.
+/// The backoff after a failed oracle request.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// The names that a leader has in stock.
+/// A leader's pool of attempt ids.
 pub(super) struct Names {
     revisions: Revisions,
     stock: Mutex<Stock>,
@@ -25,7 +25,7 @@ pub(super) struct Names {
 struct Stock {
     next: u64,
     left: u32,
-    /// Asked for last.
+    /// The size of the last block.
     asked: u32,
 }
 
@@ -37,7 +37,7 @@ impl Names {
         }
     }
 
-    /// One that was never given before; `None`: nobody grants any until then.
+    /// Returns an unused id, or `None` if the oracle grants none before `deadline`.
     pub(super) async fn name(&self, deadline: Instant) -> Option<u64> {
         timeout_at(deadline, self.take()).await.ok()
     }
@@ -58,7 +58,7 @@ impl Names {
         name
     }
 
-    /// Again until there is an answer: the placement group may be without a leader for a moment.
+    /// Requests a block, retrying until it succeeds: the placement group may be briefly without a leader.
     async fn ask(&self, count: u32) -> u64 {
         loop {
             match self.revisions.ask(count).await {

@@ -1,8 +1,8 @@
-//! Transactions that write in no branch, or nothing on the way that they take: snapshot reads over their groups, without
-//! an entry in any log.
+//! Transactions that write in no branch, or not on the path that they take. They run as snapshot reads across their
+//! groups, without any log entry.
 //!
-//! They read as of the revision that the caller names in `at_least`, one that was granted before it asked:
-//! then everything that anybody was told of is in it (protocols.md §5 and §6).
+//! They read at the revision in the caller's `at_least`, which was granted before the request was sent. The snapshot
+//! therefore includes every write that was acknowledged to any client (protocols.md §5 and §6).
 
 use bytes::Bytes;
 use caucus_api::shard::{TxnDone, Unit, Write};
@@ -15,18 +15,19 @@ use crate::write::job::WriteJob;
 use crate::write::spared::has_changed;
 
 impl TxnCoordinator {
-    /// Answers a transaction that only reads. `unsure`: one that may do more than that, which is said then.
+    /// Serves a read-only transaction. With `unsure`, the transaction may turn out to write, which the reply then
+    /// reports.
     pub(crate) fn read_only(&self, job: WriteJob, unsure: bool) {
         let Ok(place) = self.parts.waiting.clone().try_acquire_owned() else {
             return job
                 .caller
-                .fail(Failure::Busy("transactions that only read".to_owned()));
+                .fail(Failure::Busy("read-only transactions".to_owned()));
         };
         let this = self.clone();
         tokio::spawn(async move {
             let (at, encoded, deadline) = (job.caller.at_least, job.encoded.clone(), job.deadline);
             match this.read_as_of(encoded, at, deadline).await {
-                // What is wrong with it, too, is told by its execution.
+                // A transaction with a problem is also left to execution, which reports the problem.
                 Ok(done) if unsure && (done.problem.is_some() || has_changed(&done.answers)) => {
                     job.caller.answer(ReplyBody::Spared(Unit {}), at);
                 }
@@ -51,7 +52,11 @@ impl TxnCoordinator {
         let prepare = match write.action.take() {
             Some(WriteAction::Prepare(prepare)) => prepare,
             Some(WriteAction::Txn(tree)) => self.alone(&write, &tree)?,
-            Some(_) | None => return Err(Failure::Internal("it reads nothing".to_owned())),
+            Some(_) | None => {
+                return Err(Failure::Internal(
+                    "the write is not a transaction".to_owned(),
+                ));
+            }
         };
         match self.evaluate(&write, &prepare, at, deadline).await {
             Ok(Some(done)) if done.problem.is_some() => Ok(done),
@@ -60,9 +65,9 @@ impl TxnCoordinator {
                 ..done
             }),
             Ok(None) => Err(Failure::Internal(
-                "a group answered another question".to_owned(),
+                "unexpected response to an evaluation".to_owned(),
             )),
-            // What was compacted meanwhile is newer than `at`: a newer one will do as well.
+            // A concurrent compaction passed `at`. A retry at a newer revision is just as valid.
             Err(Failure::Compacted { .. }) => {
                 Err(Failure::Busy("the revision was compacted".to_owned()))
             }

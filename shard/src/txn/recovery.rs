@@ -1,6 +1,6 @@
-//! Transactions that no driver of this leader works on: of a leader before, or of a client's router that
-//! has gone. The coordinator aborts what isn't decided and completes what is; a participant asks the
-//! coordinator. So an abandoned transaction ends once the groups concerned have majorities.
+//! Recovers transactions that no driver on this leader owns, left by an earlier leader or a failed router. The
+//! coordinator aborts undecided attempts and completes decided ones; a participant queries the coordinator. An
+//! abandoned transaction therefore ends once all its groups have a quorum.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,21 +15,21 @@ use super::TxnCoordinator;
 use super::attempt::step;
 use super::live::Live;
 
-/// Between two looks.
+/// The interval between checks.
 const TURN: Duration = Duration::from_millis(250);
-/// A participant asks after an attempt that has stood so long: most end by themselves before.
+/// The age at which a participant queries the coordinator about an attempt. Most attempts end sooner.
 const ASK_AFTER: Duration = Duration::from_secs(1);
-/// One attempt to end it.
+/// The timeout of one recovery attempt.
 const END_WAIT: Duration = Duration::from_secs(5);
 
 impl TxnCoordinator {
-    /// Runs as long as the replica does; acts where it leads.
+    /// Runs for the lifetime of the replica, and is active while the replica leads.
     pub(crate) async fn recover(self) {
         let mut first_seen: HashMap<u64, Instant> = HashMap::new();
         let mut leadership = self.parts.replica.group.watch_leadership();
         let mut changed = self.parts.replica.published.prepared().watch();
         loop {
-            // Before it is looked at: what comes afterwards is seen as a change.
+            // Mark as seen before reading, so that any later update counts as a change.
             changed.borrow_and_update();
             let leads = leadership.borrow_and_update().here;
             let prepared = match leads {
@@ -41,7 +41,7 @@ impl TxnCoordinator {
             for attempt in prepared {
                 let since = *first_seen.entry(attempt.attempt).or_insert(now);
                 let waits = match self.coordinates(&attempt) {
-                    // A driver of this leader would hold it, unless it is just about to.
+                    // Wait one interval, because a local driver may be about to claim the attempt.
                     true => TURN,
                     false => ASK_AFTER,
                 };
@@ -52,7 +52,7 @@ impl TxnCoordinator {
                     tokio::spawn(async move { this.end(&attempt, live).await });
                 }
             }
-            // Where nothing stands there is nothing to look at again: idle groups cost nothing.
+            // Poll only while attempts exist, so that idle groups cost nothing.
             let next = async {
                 match first_seen.is_empty() {
                     true => _ = changed.changed().await,
@@ -93,7 +93,7 @@ impl TxnCoordinator {
         let asked = self.ask_group(prepare.coordinator, status, deadline).await;
         let status = match asked {
             Ok(ReplyBody::TxnStatus(status)) => status,
-            // It would be there still if it had decided this one.
+            // The coordinator group would still exist if it had decided this attempt.
             Err(_) if self.is_gone(prepare.coordinator) => TxnStatus {
                 aborted: true,
                 ..TxnStatus::default()
@@ -104,7 +104,7 @@ impl TxnCoordinator {
             0 if status.aborted => WriteAction::Abort(Abort {
                 attempt: attempt.attempt,
             }),
-            // The coordinator is at it.
+            // The coordinator is still deciding.
             0 => return,
             revision => WriteAction::Commit(Commit {
                 attempt: attempt.attempt,

@@ -1,4 +1,4 @@
-//! The answer to a transaction that was executed before, read again in the history below its revision.
+//! Reconstructs the response to an already executed transaction from the history below its revision.
 
 use caucus_api::shard::{Prepare, TxnDone, Write};
 use caucus_api::{Failure, ReplyBody, WriteAction};
@@ -37,7 +37,7 @@ impl TxnCoordinator {
                 let prepare = self.alone(write, tree)?;
                 self.read_again(write, &prepare, revision, deadline).await
             }
-            // An id that was used for something else.
+            // The request id was used for a different kind of write.
             Some(_) | None => Ok(forgotten(revision)),
         }
     }
@@ -53,14 +53,14 @@ impl TxnCoordinator {
         let evaluated = self.evaluate(write, prepare, before, deadline).await;
         match evaluated {
             Ok(Some(done)) if done.problem.is_none() => Ok(TxnDone { revision, ..done }),
-            // It can't be read any more.
+            // The response can no longer be reconstructed.
             Ok(_) | Err(Failure::Compacted { .. }) => Ok(forgotten(revision)),
             Err(failure) => Err(failure),
         }
     }
 }
 
-/// It was executed at a revision; what it answered isn't known any more.
+/// Returns the result of a transaction that was executed at `revision` but whose responses are unavailable.
 pub(super) fn forgotten(revision: u64) -> TxnDone {
     TxnDone {
         revision,

@@ -1,14 +1,14 @@
-//! Transactions over groups whose coordinator prepares nothing itself, from format level 5 on.
+//! Cross-group transactions whose coordinator does not prepare (format level 5 and later).
 //!
 //! ```text
-//!  name ─▶ Prepare there ─▶ Settle here ─▶ answer ─▶ Commit there ─▶ Forget here
-//!              │ no             │ no
-//!              └▶ Abort there ◀─┘
+//!  attempt id ─▶ remote Prepare ─▶ local Settle ─▶ respond ─▶ remote Commit ─▶ local Forget
+//!                    │ no               │ no
+//!                    └▶ remote Abort ◀──┘
 //! ```
 //!
-//! Until it is decided, an attempt is nowhere in this group's state: only its driver knows of it. So others take it for
-//! aborted when no driver of this leader works on it and no record stands, and a driver lets go of it only when its entry
-//! can't be applied any more (protocols.md §6).
+//! Until it is decided, an attempt is not in this group's state, and only its driver knows of it. An attempt with
+//! neither a record nor a driver on this leader is presumed aborted, so a driver releases an attempt only when its
+//! entry can no longer be applied (protocols.md §6).
 
 use caucus_api::shard::{Abort, Part, Prepare, Settle, Unit, Write};
 use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
@@ -29,7 +29,7 @@ use crate::write::job::{Step, WriteJob, WriteKeys};
 use crate::write::spared::fails_here;
 
 impl TxnCoordinator {
-    /// Executes a write, which may be a transaction over groups.
+    /// Executes a write, which may be a cross-group transaction.
     pub(crate) fn execute(&self, job: WriteJob, write: Write) {
         match take_apart(write) {
             Some(asked) if job.step == Some(Step::Drive) && self.settles() => {
@@ -39,15 +39,15 @@ impl TxnCoordinator {
         }
     }
 
-    /// Whether the cluster is at the format level for it.
+    /// Whether the cluster's format level supports Settle.
     pub(super) fn settles(&self) -> bool {
         let map = self.parts.maps.borrow();
         map.as_ref()
             .is_some_and(|map| map.under_way().supports(FormatLevel::Settle))
     }
 
-    /// Executes a transaction over groups. `guess`: if one of its compares fails it would change nothing, and needn't be
-    /// executed, as its sender proves that then.
+    /// Executes a cross-group transaction. With `guess`, a failed compare makes the transaction a no-op that is not
+    /// executed; the sender then confirms that with a snapshot read.
     pub(super) fn settle(
         &self,
         mut job: WriteJob,
@@ -55,14 +55,14 @@ impl TxnCoordinator {
         guess: bool,
     ) {
         let Ok(place) = self.parts.driving.clone().try_acquire_owned() else {
-            let busy = Failure::Busy("transactions over several groups".to_owned());
+            let busy = Failure::Busy("cross-group transactions".to_owned());
             return job.caller.fail(busy);
         };
         let this = self.clone();
         tokio::spawn(async move {
             let begun = Instant::now();
             let end = this.attempts(&write, prepare, guess, job.deadline).await;
-            // Who was refused as too old must learn how old.
+            // A caller whose request was rejected as expired needs the current revision.
             let highest = this.parts.replica.published.highest();
             job.caller.at_least = job.caller.at_least.max(highest);
             match end {
@@ -73,7 +73,7 @@ impl TxnCoordinator {
         });
     }
 
-    /// One attempt after the other until it isn't in another one's way; `None`: it would change nothing.
+    /// Retries a transaction until it no longer conflicts. Returns `None` if it is a no-op.
     async fn attempts(
         &self,
         write: &Write,
@@ -118,7 +118,7 @@ impl TxnCoordinator {
         let name = self.parts.names.name(deadline).await;
         let Some(live) = name.and_then(|name| self.take(name)) else {
             return Some(End::Failed(Failure::Unavailable {
-                reason: "the placement group grants no revisions".to_owned(),
+                reason: "failed to get a revision from the placement group".to_owned(),
                 unknown: false,
             }));
         };
@@ -148,7 +148,7 @@ impl TxnCoordinator {
         )
     }
 
-    /// Asks each of the others to prepare its part.
+    /// Sends each other participant a Prepare with its share.
     async fn prepare_each(
         &self,
         write: &Write,
@@ -164,8 +164,8 @@ impl TxnCoordinator {
         join_all(asks).await
     }
 
-    /// The transaction as one of its groups needs it. Only the routing rules by which the vnodes were named say whose a value
-    /// is, and this group may not have got them yet.
+    /// Returns the transaction as one participant needs it. Values must be assigned by the routing rules that selected
+    /// the vnodes, which this group may not have yet.
     fn part_of(&self, write: &Write, prepare: &Prepare, group: u32) -> Result<Prepare, Failure> {
         let scope = self.parts.replica.published.scope();
         let routing = match &scope.routing {
@@ -179,7 +179,7 @@ impl TxnCoordinator {
         })
     }
 
-    /// Decides an attempt for which all others are prepared, and ends it.
+    /// Decides and finishes an attempt that all other participants have prepared.
     async fn decide(
         &self,
         write: &Write,
@@ -222,7 +222,7 @@ impl TxnCoordinator {
                 self.abort_others(write, prepare, live.attempt);
                 match answered {
                     Ok(ReplyBody::Txn(done)) if done.problem.is_some() => End::Answer(done),
-                    // Another attempt of the same request was first.
+                    // Another attempt of the same request committed first.
                     Ok(ReplyBody::Txn(done)) => {
                         let again = self.read_again(write, prepare, done.revision, deadline);
                         match again.await {
@@ -231,7 +231,7 @@ impl TxnCoordinator {
                         }
                     }
                     Ok(_) => End::Lost(Failure::Internal(
-                        "a decision was answered with nothing".to_owned(),
+                        "unexpected response to a commit decision".to_owned(),
                     )),
                     Err(failure) => End::Failed(failure),
                 }
@@ -239,8 +239,8 @@ impl TxnCoordinator {
         }
     }
 
-    /// Holds on to an attempt while its entry may still be applied: nobody may take it for aborted. What becomes of it is then
-    /// for recovery to find.
+    /// Keeps owning an attempt while its entry may still be applied, so that it is not presumed aborted. Recovery then
+    /// resolves it.
     fn hold(&self, live: Live) {
         let over = self.parts.replica.inflight.on_everything().over();
         tokio::spawn(async move {
@@ -249,7 +249,7 @@ impl TxnCoordinator {
         });
     }
 
-    /// Tells all others that it comes to nothing. Who isn't reached asks by itself.
+    /// Sends Abort to all other participants. An unreachable participant later queries the coordinator.
     pub(super) fn abort_others(&self, write: &Write, prepare: &Prepare, attempt: u64) {
         let encoded = step(write, WriteAction::Abort(Abort { attempt })).encode_to_vec();
         let encoded = bytes::Bytes::from(encoded);

@@ -1,15 +1,16 @@
-//! The changes of a group up to its resolved revision (others call it a *closed timestamp*), in order, for those who watch.
+//! The change feed: a group's changes in revision order, up to its resolved revision (also known as a *closed
+//! timestamp*).
 //!
 //! ```text
-//!  apply, in the order of the log ─▶ held ──(resolved)──▶ ring, by revision ─▶ watchers
-//!                                                                  └ older ones: the index of changes
+//!  apply, in log order ─▶ held ──(resolved)──▶ ring, by revision ─▶ watchers
+//!                                                     └ older changes: the change index
 //! ```
 //!
-//! A transaction that is prepared commits later, at a revision that may be lower than what is applied
-//! meanwhile. So changes above the *resolved revision* are held: it is the highest revision applied, or what that
-//! was when the oldest undecided Prepare was applied (protocols.md §7). The resolved revision follows from the log
-//! alone; so it may be told by any replica, also by a deposed leader. The leader can raise the position
-//! further with a mark (`watch/resolve.rs`).
+//! A prepared transaction commits later, at a revision that may be lower than revisions applied in the meantime.
+//! Changes above the *resolved revision* are therefore held back. That revision is the highest applied revision, or its
+//! value when the oldest undecided Prepare was applied (protocols.md §7). It follows from the log alone, so any replica
+//! may report it, even a deposed leader. The leader can advance the position further with a confirmation round
+//! (`watch/resolve.rs`).
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -24,26 +25,26 @@ pub(crate) struct Change {
     pub(crate) revision: u64,
     pub(crate) key: Bytes,
     pub(crate) vnode: Vnode,
-    /// The new record, encoded; `None`: the key was deleted.
+    /// The encoded new record; `None` if the key was deleted.
     pub(crate) record: Option<Bytes>,
-    /// The record before, encoded; `None`: there was none.
+    /// The encoded previous record; `None` if there was none.
     pub(crate) previous: Option<Bytes>,
 }
 
 impl Change {
-    /// The memory that it takes, about.
+    /// Returns the approximate memory usage.
     pub(crate) fn size(&self) -> usize {
         let size = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
         128 + self.key.len() + size(&self.record) + size(&self.previous)
     }
 }
 
-/// Bytes of changes that the ring keeps.
+/// The capacity of the ring, in bytes.
 const RING_BYTES_MAX: usize = 1 << 20;
-/// Bytes of changes that wait for the resolved revision.
+/// The maximum bytes of changes that wait for the resolved revision.
 const HELD_BYTES_MAX: usize = 4 << 20;
 
-/// The changes of one replica.
+/// The change feed of one replica.
 #[derive(Debug)]
 pub(crate) struct Feed {
     inner: Mutex<Inner>,
@@ -54,24 +55,23 @@ pub(crate) struct Feed {
 struct Inner {
     ring: VecDeque<Arc<Change>>,
     ring_bytes: usize,
-    /// All changes above this and up to the position are in the ring.
+    /// The ring holds all changes above this revision, up to the position.
     from: u64,
-    /// Above the position, in the order of the log.
+    /// The changes above the position, in log order.
     held: Vec<Arc<Change>>,
     held_bytes: usize,
-    /// There was no room for changes up to this revision: until the position has passed it, the ring
-    /// is no use.
+    /// Changes up to this revision were dropped. The ring is unusable until the position has passed it.
     lost: Option<u64>,
-    /// No change at or below it follows.
+    /// The revision at or below which no change follows.
     position: u64,
 }
 
-/// The changes after a revision.
+/// The result of a query for the changes after a revision.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Since {
-    /// All of them, up to a position.
+    /// All changes, up to a position.
     Changes(Vec<Arc<Change>>, u64),
-    /// Some aren't in memory any more; the index has them.
+    /// Some changes are no longer in memory and must be read from the index.
     Older,
 }
 
@@ -86,21 +86,21 @@ impl Default for Feed {
 
 impl Feed {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().expect("no panic under this lock")
+        self.inner.lock().expect("the mutex is not poisoned")
     }
 
-    /// No change at or below it follows.
+    /// Returns the revision at or below which no change follows.
     pub(crate) fn position(&self) -> u64 {
         self.lock().position
     }
 
-    /// Tells of each rise of the position.
+    /// Subscribes to increases of the position.
     pub(crate) fn watch(&self) -> watch::Receiver<u64> {
         self.position.subscribe()
     }
 
-    /// The state was read anew, with all up to `highest` applied: what memory has of it is of no use. Changes
-    /// between the resolved revision and that were applied before, and won't come here when the resolved revision passes.
+    /// Resets the feed after the state was reloaded with everything up to `highest` applied. Changes between the
+    /// resolved revision and `highest` were applied earlier and never pass through the feed.
     pub(crate) fn begin(&self, resolved: u64, highest: u64) {
         let mut inner = self.lock();
         let position = inner.position.max(resolved);
@@ -114,7 +114,7 @@ impl Feed {
         self.tell(position);
     }
 
-    /// Takes what a round of applies has changed; to be called after the engine has it.
+    /// Adds the changes of an apply round. Must be called after they have reached the engine.
     pub(crate) fn push(&self, changes: impl Iterator<Item = Change>, resolved: u64) {
         let mut inner = self.lock();
         for change in changes {
@@ -129,13 +129,14 @@ impl Feed {
         self.tell(position);
     }
 
-    /// Nothing at or below `revision` follows, for another reason than the resolved revision.
+    /// Advances the position to a revision that was resolved by other means than the log.
     pub(crate) fn resolve_up_to(&self, revision: u64) {
         let position = self.lock().advance(revision);
         self.tell(position);
     }
 
-    /// Wakes those who watch the position, though it hasn't risen: the group has lost keys that they may wait for.
+    /// Wakes the position's subscribers without advancing it, because the group has lost keys that they may be waiting
+    /// for.
     pub(crate) fn nudge(&self) {
         self.position.send_modify(|_| {});
     }
@@ -148,7 +149,7 @@ impl Feed {
         });
     }
 
-    /// The changes above a revision, up to the position.
+    /// Returns the changes above a revision, up to the position.
     pub(crate) fn since(&self, after: u64) -> Since {
         let inner = self.lock();
         if after >= inner.position {
@@ -175,7 +176,7 @@ impl Inner {
         self.ring_bytes = 0;
     }
 
-    /// Releases what the new position covers.
+    /// Advances the position and releases the held changes that it covers.
     fn advance(&mut self, to: u64) -> u64 {
         if to <= self.position {
             return self.position;
@@ -188,7 +189,7 @@ impl Inner {
         self.held = held;
         match self.lost {
             None => {
-                // Mostly they are in order already.
+                // The changes are usually sorted already.
                 released.sort_by_key(|change| change.revision);
                 for change in released {
                     self.ring_bytes += change.size();
@@ -205,7 +206,7 @@ impl Inner {
         to
     }
 
-    /// Drops the oldest, whole revisions only.
+    /// Evicts the oldest changes, in whole revisions.
     fn trim(&mut self) {
         while self.ring_bytes > RING_BYTES_MAX
             && let Some(oldest) = self.ring.pop_front()
@@ -253,14 +254,14 @@ mod tests {
     }
 
     #[test]
-    fn changes_come_in_the_order_of_revisions() {
+    fn changes_are_released_in_revision_order() {
         let feed = Feed::default();
         feed.begin(10, 10);
-        // A transaction was prepared at 12: what comes above is held.
+        // A transaction was prepared at 12, so later changes are held.
         push(&feed, &[11], 11);
         push(&feed, &[15, 16], 11);
         assert_eq!(since(&feed, 10), Some((vec![11], 11)));
-        // It commits at 14.
+        // The transaction commits at 14.
         push(&feed, &[14, 14], 16);
         assert_eq!(since(&feed, 10), Some((vec![11, 14, 14, 15, 16], 16)));
         assert_eq!(since(&feed, 14), Some((vec![15, 16], 16)));
@@ -270,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_raises_the_position_and_nothing_lowers_it() {
+    fn resolving_raises_the_position_and_nothing_lowers_it() {
         let feed = Feed::default();
         let mut seen = feed.watch();
         feed.begin(10, 10);
@@ -285,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ring_drops_the_oldest_and_says_so() {
+    fn ring_evicts_the_oldest_changes_and_reports_the_gap() {
         let feed = Feed::default();
         feed.begin(0, 0);
         let size = RING_BYTES_MAX / 4;
@@ -303,10 +304,10 @@ mod tests {
     #[test]
     fn changes_from_before_the_start_are_left_to_the_index() {
         let feed = Feed::default();
-        // A transaction was prepared at 5, and 8 applied, before the node started again.
+        // Before the restart, a transaction was prepared at 5 and revision 8 was applied.
         feed.begin(5, 8);
         push(&feed, &[9], 5);
-        // It commits at 7.
+        // The transaction commits at 7.
         push(&feed, &[7], 9);
         assert_eq!(since(&feed, 5), None, "8 isn't here");
         assert_eq!(since(&feed, 9), Some((vec![], 9)));
@@ -315,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_that_wait_for_too_long_are_left_to_the_index() {
+    fn held_changes_over_the_limit_are_left_to_the_index() {
         let feed = Feed::default();
         feed.begin(0, 0);
         for revision in 5..=10 {
@@ -325,7 +326,11 @@ mod tests {
         feed.push([change(3, 1)].into_iter(), 6);
         assert_eq!(since(&feed, 4), None);
         push(&feed, &[11], 11);
-        assert_eq!(since(&feed, 10), None, "what passed with the lost ones too");
+        assert_eq!(
+            since(&feed, 10),
+            None,
+            "changes released with the dropped ones are also unavailable"
+        );
         push(&feed, &[12], 12);
         assert_eq!(since(&feed, 11), Some((vec![12], 12)));
     }

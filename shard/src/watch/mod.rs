@@ -1,14 +1,14 @@
-//! Watching a group: routers ask again and again what has changed of the keys that they watch.
+//! Watches on a group: routers long-poll the leader for changes of the keys that they watch.
 //!
 //! ```text
-//!  apply ─▶ feed ─▶ server ─┬─ session of a router: its interests, how far it has been told
-//!                           │     ▲ Follow (turn, what else it watches) ── answered when there is something
-//!                           └─ mark: a round that shows that nothing at or below a revision follows
+//!  apply ─▶ feed ─▶ server ─┬─ session of a router: its interests and its delivered revision
+//!                           │     ▲ Follow (turn, changed interests) ── completes when there are events
+//!                           └─ resolve: a round that proves that no change at or below a revision follows
 //! ```
 //!
-//! A router holds one question open for each group. What it watches is told once and kept by the leader,
-//! so that a question is small; if leader or router lose count, the router tells it all again. An event
-//! goes to a router once, however many of its clients watch the key.
+//! A router keeps one poll open per group. It sends each interest once and the leader stores it, which keeps polls
+//! small. If the two get out of sync, the router resends all interests. An event is sent to a router once, however many
+//! of its clients watch the key.
 
 mod feed;
 mod past;

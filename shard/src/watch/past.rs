@@ -1,4 +1,4 @@
-//! Changes that memory hasn't any more: read from the index of changes.
+//! Reads changes that are no longer in memory from the change index.
 
 use caucus_api::Failure;
 use caucus_api::shard::Event;
@@ -10,11 +10,12 @@ use crate::read::engine_failure;
 use crate::replica::Replica;
 use crate::state::changes::{Past, removed_through};
 
-/// Changes looked at in the index at a time.
+/// The maximum number of index changes examined per read.
 const LOOKED_MAX: usize = 20_000;
 
-/// The changes after one revision and up to another that all is applied up to. It is refused only if something may be
-/// missing, so not whenever it begins below what is compacted: that is for those who name a revision.
+/// Returns the changes after one revision and up to another, which must be fully applied. Fails only if changes may
+/// actually be missing. Starting below the compacted revision is not an error here; that check applies to clients that
+/// name a revision.
 pub(crate) fn past(
     replica: &Replica,
     wants: &(dyn Fn(&[u8], Vnode) -> Option<bool> + Sync),
@@ -35,14 +36,14 @@ pub(crate) fn past(
     };
     let read = past.read();
     let removed = removed_through(snapshot.as_ref(), storage).map_err(engine_failure)?;
-    // Afterwards: what was replaced by a snapshot meanwhile may be missing in it.
+    // Check after reading: a concurrently installed snapshot may have removed some of the data.
     if replica.group.view().storage() != storage {
         return Err(Failure::NotLeader { leader: None });
     }
     if after < removed && !planted::is(planted::COMPACTION_NOT_TOLD) {
         planted::at(planted::WATCH_COMPACTED);
         return Err(Failure::Compacted {
-            // Where a watch may begin.
+            // The earliest revision at which a watch may start.
             revision: replica.published.compacted().max(removed + 1),
         });
     }

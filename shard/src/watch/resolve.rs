@@ -1,9 +1,9 @@
-//! Showing that nothing at or below a revision follows.
+//! Resolves a revision: proves that no change at or below it follows.
 //!
-//! What the group had been asked, granted or proposed when the question came is settled; a majority
-//! confirmed the leadership after that; and no transaction stands prepared that could still commit at or
-//! below it. What comes later gets a revision that is granted later (protocols.md §7). This is what a
-//! snapshot read at that revision of all keys waits for.
+//! Three conditions must hold: all writes whose revisions were requested, granted or proposed before the call are
+//! settled; a quorum has confirmed the leadership since the call; and no prepared transaction can still commit at or
+//! below the revision. Any later write is granted a higher revision (protocols.md §7). A snapshot read of all keys at
+//! that revision waits for the same conditions.
 
 use caucus_api::Failure;
 use caucus_planted as planted;
@@ -11,7 +11,7 @@ use caucus_planted as planted;
 use crate::replica::Replica;
 use crate::write::inflight::Settled;
 
-/// Answers when the feed has reached `revision`, which was granted before this was called.
+/// Returns once the feed has reached `revision`, which must have been granted before this call.
 pub(crate) async fn resolve_up_to(replica: &Replica, revision: u64) -> Result<(), Failure> {
     let wait = replica.inflight.on_everything();
     if !planted::is(planted::MARK_NOT_CONFIRMED) {

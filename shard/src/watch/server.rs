@@ -1,4 +1,4 @@
-//! The task that answers those who watch a group.
+//! The task that serves a group's watches.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,16 +18,16 @@ use super::session::{Session, Unserved, Waiting, interests, wants};
 use crate::caller::Caller;
 use crate::replica::Replica;
 
-/// Routers that a group knows.
+/// The maximum number of router sessions per group.
 const SESSIONS_MAX: usize = 1024;
-/// Keys and ranges that a router may watch in a group.
+/// The maximum number of keys and ranges that a router may watch in a group.
 const INTERESTS_MAX: usize = 1 << 20;
-/// A router that hasn't asked for so long has gone, or asks elsewhere.
+/// The idle time after which a router's session may be evicted.
 const FORGET_AFTER: Duration = Duration::from_secs(30);
-/// The longest that a question is kept open.
+/// The maximum duration of a long poll.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// A router's question.
+/// A router's poll request.
 pub(crate) struct FollowJob {
     pub(crate) caller: Caller,
     pub(crate) rules_version: u64,
@@ -38,26 +38,26 @@ pub(crate) struct WatchServer {
     pub(crate) replica: Arc<Replica>,
 }
 
-/// The result of work beside the task.
+/// The result of a background task.
 enum Done {
     Marked(Result<(), Failure>),
     Read(Reading, Result<(Vec<Event>, u64), Failure>),
 }
 
-/// For which session it was done, and the number of that work.
+/// Identifies a history read by its session and sequence number.
 #[derive(Clone, Copy)]
 struct Reading {
     watcher: u64,
     number: u64,
 }
 
-/// The task's memory.
+/// The state of the watch task.
 #[derive(Default)]
 struct State {
     sessions: HashMap<u64, Session>,
     work: JoinSet<Done>,
     marking: bool,
-    /// Counts the work for sessions.
+    /// The sequence number of the last history read.
     numbers: u64,
 }
 
@@ -95,7 +95,8 @@ impl WatchServer {
             until: now + WAIT_MAX.min(Duration::from_millis(u64::from(follow.wait_ms))),
             reach: follow.reach,
         };
-        // Before the scope: what has left by then is told elsewhere from a later revision on.
+        // Load the position before the scope: another group serves vnodes that have left by then, from a later
+        // revision.
         let position = self.replica.published.feed().position();
         let scope = self.replica.published.scope().clone();
         let added = match interests(&scope, &follow.add, job.rules_version) {
@@ -104,7 +105,7 @@ impl WatchServer {
         };
         let known = state.sessions.get(&follow.watcher).map(|known| known.turn);
         let in_step = match (follow.anew, known) {
-            // One that was long under way must not take back what came after it.
+            // A delayed request must not undo later ones.
             (true, Some(turn)) => turn < follow.turn,
             (true, None) => true,
             (false, Some(turn)) => turn.wrapping_add(1) == follow.turn,
@@ -127,19 +128,19 @@ impl WatchServer {
         let Some(session) = state.sessions.get_mut(&follow.watcher) else {
             return;
         };
-        // The question before: what it is to be told comes with this one.
+        // Complete the previous poll without events; this poll delivers them.
         session.tell(Vec::new());
         session.turn = follow.turn;
         session.heard = now;
         session.adjust(&follow.remove, added);
         if session.interests.len() > INTERESTS_MAX {
             state.sessions.remove(&follow.watcher);
-            let what = format!("the watches of a router (at most {INTERESTS_MAX} a group)");
+            let what = format!("a router's watches (at most {INTERESTS_MAX} per group)");
             return waiting.caller.fail(Failure::Busy(what));
         }
         session.waiting = Some(waiting);
         if follow.partial {
-            // Not a step further before all that is watched is known.
+            // Do not advance until all interests have arrived.
             return session.tell(Vec::new());
         }
         self.serve(state, follow.watcher, now);
@@ -164,7 +165,7 @@ impl WatchServer {
             Err(Unserved::Older) => {}
             Err(Unserved::Moved) => return state.lose(watcher),
         }
-        // Not in memory any more.
+        // The changes are no longer in memory.
         if planted::is(planted::COMPACTION_NOT_TOLD) {
             session.at = session.at.max(self.replica.published.compacted());
         }
@@ -174,7 +175,7 @@ impl WatchServer {
         self.read_past(state, Reading { watcher, number });
     }
 
-    /// Reads for a session what memory hasn't.
+    /// Starts reading a session's changes from the index.
     fn read_past(&self, state: &mut State, reading: Reading) {
         let Some(session) = state.sessions.get(&reading.watcher) else {
             return;
@@ -193,12 +194,16 @@ impl WatchServer {
                 let wants = |key: &[u8], vnode| wants(&interests, key, vnode);
                 past(&replica, &wants, (after, through))
             });
-            let stopped = |_| Err(Failure::Internal("a read was stopped".to_owned()));
+            let stopped = |_| {
+                Err(Failure::Internal(
+                    "the history read was interrupted".to_owned(),
+                ))
+            };
             Done::Read(reading, read.await.unwrap_or_else(stopped))
         });
     }
 
-    /// Begins to show that nothing follows, for those who wait for that.
+    /// Starts resolving the highest revision that a poll is waiting for.
     fn mark_if_wanted(&self, state: &mut State) {
         let waiting = state.sessions.values().filter_map(|s| s.waiting.as_ref());
         let wanted = waiting.map(|waiting| waiting.reach).max().unwrap_or(0);
@@ -231,7 +236,7 @@ impl WatchServer {
                 let Some(session) = state.sessions.get_mut(&watcher) else {
                     return;
                 };
-                // It may have begun anew meanwhile, or watch more than was read for.
+                // Discard the result if the session has restarted or changed its interests since the read began.
                 if session
                     .reading
                     .take_if(|number| *number == reading.number)
@@ -257,7 +262,7 @@ impl WatchServer {
 }
 
 impl State {
-    /// The time at which a question must be answered whatever happens.
+    /// Returns the earliest deadline of any poll.
     fn next_answer(&self) -> Instant {
         let waiting = self
             .sessions
@@ -272,7 +277,7 @@ impl State {
         self.sessions
             .retain(|_, s| s.waiting.is_some() || now < s.heard + FORGET_AFTER);
         match self.sessions.len() >= SESSIONS_MAX && !self.sessions.contains_key(&watcher) {
-            true => Err(Failure::Busy("routers that watch the group".to_owned())),
+            true => Err(Failure::Busy("routers watching the group".to_owned())),
             false => Ok(()),
         }
     }
@@ -283,7 +288,7 @@ impl State {
         }
     }
 
-    /// Some of what a router watches has moved: it finds out where to, and begins anew.
+    /// Ends a session whose keys have moved. The router then locates them and starts a new session.
     fn lose(&mut self, watcher: u64) {
         if let Some(mut session) = self.sessions.remove(&watcher) {
             session.fail(Failure::Moved { epoch: 0 });

@@ -1,4 +1,4 @@
-//! A router that watches, as the group's leader knows it.
+//! A router's watch session on the group's leader.
 
 use std::sync::Arc;
 
@@ -13,15 +13,15 @@ use super::feed::{Feed, Since};
 use crate::caller::Caller;
 use crate::state::{ReplicaView, Scope};
 
-/// Bytes of events in one answer; those of one revision are never divided.
+/// The size limit of the events in one response. A revision is never split.
 pub(super) const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// A question that waits for its answer.
+/// A pending poll.
 pub(super) struct Waiting {
     pub(super) caller: Caller,
-    /// Answered by then, with or without events.
+    /// The time at which the poll completes, with or without events.
     pub(super) until: Instant,
-    /// Answered when nothing at or below this is missing; 0: only when there are events.
+    /// The poll completes once the position reaches this revision; 0 means that it waits for events.
     pub(super) reach: u64,
 }
 
@@ -32,37 +32,37 @@ impl Waiting {
     }
 }
 
-/// What a router wants to hear of a key or a range.
+/// A router's interest in a key or a range.
 #[derive(Debug, Clone)]
 pub(crate) struct Watched {
-    /// With the record before each change.
+    /// Whether events include the previous record.
     previous: bool,
-    /// Of a range: those vnodes that the router takes to be here. It hears of the others from other groups.
+    /// For a range, the vnodes that the router expects in this group. Other groups report the remaining vnodes.
     vnodes: Option<VnodeSet>,
 }
 
-/// The reason that a question can't be answered from memory.
+/// The reason a poll cannot be served from memory.
 pub(super) enum Unserved {
-    /// It is about older changes.
+    /// The changes are no longer in memory.
     Older,
-    /// Some of what is watched isn't here any more.
+    /// Some watched keys have left this group.
     Moved,
 }
 
-/// One router.
+/// The watch session of one router.
 pub(super) struct Session {
-    /// The number of its last question.
+    /// The sequence number of the last poll.
     pub(super) turn: u64,
-    /// The keys that it watches.
+    /// The watched keys and ranges.
     pub(super) interests: Arc<Interests<Watched>>,
-    /// The keys of the group when all that is watched was known to be here.
+    /// The group's scope when all watched keys were last known to be local.
     scope: Arc<Scope>,
-    /// It has been told all up to here.
+    /// The revision up to which all events were delivered.
     pub(super) at: u64,
     pub(super) waiting: Option<Waiting>,
-    /// Older changes are being read for it: the number of that work.
+    /// The sequence number of the history read in progress, if any.
     pub(super) reading: Option<u64>,
-    /// The time of its last question.
+    /// The time of the last poll.
     pub(super) heard: Instant,
 }
 
@@ -80,7 +80,7 @@ impl Session {
         }
     }
 
-    /// Takes up what else it watches, and what it doesn't any more.
+    /// Adds and removes interests.
     pub(super) fn adjust(&mut self, remove: &[Span], add: Interests<Watched>) {
         if remove.is_empty() && add.is_empty() {
             return;
@@ -92,12 +92,12 @@ impl Session {
         for (span, watched) in add.iter() {
             interests.insert(&span, watched.clone());
         }
-        // What is being read is read for those of before.
+        // A history read in progress uses the old interests, so discard it.
         self.reading = None;
     }
 
-    /// Whether all that is watched is here still. To be asked after the changes were read, and before they are told: what
-    /// comes after a vnode has left is told elsewhere.
+    /// Whether all watched keys are still in this group. Call this after reading changes and before delivering them,
+    /// because another group delivers the changes after a vnode has left.
     pub(super) fn is_here(&mut self, published: &ReplicaView) -> bool {
         let scope = published.scope();
         if Arc::ptr_eq(&self.scope, &scope) || planted::is(planted::LEFT_NOT_TOLD) {
@@ -108,7 +108,7 @@ impl Session {
         };
         let known = self.scope.routing.as_ref();
         if known.is_some_and(|known| known.rules.version() != routing.rules.version()) {
-            // What is watched may have keys elsewhere from now on.
+            // Under new rules, the watched ranges may have keys in other groups.
             self.scope = scope.clone();
             return false;
         }
@@ -121,7 +121,7 @@ impl Session {
         all
     }
 
-    /// Answers the question that waits, if there is something to say or its time is over.
+    /// Completes the pending poll if there is something to report or its time has expired.
     pub(super) fn serve(&mut self, published: &ReplicaView, now: Instant) -> Result<(), Unserved> {
         if self.reading.is_some() {
             return Ok(());
@@ -143,7 +143,7 @@ impl Session {
         Ok(())
     }
 
-    /// The events that it hasn't been told, as many as fit; moves on behind them.
+    /// Returns as many undelivered events as fit, and advances past them.
     fn gather(&mut self, feed: &Feed) -> Result<Vec<Event>, ()> {
         let (changes, position) = match feed.since(self.at) {
             Since::Changes(changes, position) => (changes, position),
@@ -176,7 +176,7 @@ impl Session {
         Ok(events)
     }
 
-    /// Answers the question that waits.
+    /// Completes the pending poll with these events.
     pub(super) fn tell(&mut self, events: Vec<Event>) {
         if let Some(waiting) = self.waiting.take() {
             if !events.is_empty() && planted::fails(planted::WATCH_TELLING) {
@@ -197,7 +197,7 @@ impl Session {
     }
 }
 
-/// The interests of a router, if the vnodes that it names are all this group's.
+/// Parses a router's interests, and checks that this group owns all their vnodes.
 pub(crate) fn interests(
     scope: &Scope,
     asked: &[Interest],
@@ -206,7 +206,7 @@ pub(crate) fn interests(
     let mut interests = Interests::default();
     for interest in asked {
         let Some(span) = &interest.span else {
-            return Err(Failure::Invalid("an interest in nothing".to_owned()));
+            return Err(Failure::Invalid("a watch interest has no span".to_owned()));
         };
         let vnodes = match span.range {
             true => Some(scope.vnodes(&span.vnodes, rules_version)?),
@@ -221,7 +221,7 @@ pub(crate) fn interests(
     Ok(interests)
 }
 
-/// Whether a key is watched, and if so, with the record before.
+/// Returns `None` if a key is not watched, and otherwise whether its events include the previous record.
 pub(crate) fn wants(interests: &Interests<Watched>, key: &[u8], vnode: Vnode) -> Option<bool> {
     let mut wanted = None;
     interests.each(key, |watched| {

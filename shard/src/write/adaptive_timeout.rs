@@ -1,17 +1,17 @@
-//! The time for which an answer of the oracle is waited for.
+//! The adaptive timeout of oracle requests.
 //!
-//! An ask that is lost must be void soon: snapshot reads wait for it. But an oracle may be far away, or slow, and an ask
-//! that is always void before its answer comes gets none, ever. So who waited in vain waits twice as long the next
-//! time, and who is answered takes that for what to expect.
+//! A lost request must be abandoned quickly, because snapshot reads wait for it. But the oracle may be distant or slow,
+//! and a timeout below its latency would fail forever. The timeout therefore doubles after each expiry, and follows the
+//! observed latency after each response.
 
 use std::time::Duration;
 
-/// Answers may take so many times as long as the last one.
+/// The timeout as a multiple of the last observed latency.
 const SLACK: u32 = 4;
-/// So many times the shortest time, at most.
+/// The maximum timeout as a multiple of the minimum.
 const GROWTH_MAX: u32 = 20;
 
-/// The time that is given to an ask.
+/// The timeout of the next oracle request.
 #[derive(Debug)]
 pub(crate) struct AdaptiveTimeout {
     least: Duration,
@@ -19,22 +19,22 @@ pub(crate) struct AdaptiveTimeout {
 }
 
 impl AdaptiveTimeout {
-    /// At least so long.
+    /// Creates a timeout with the given minimum.
     pub(crate) fn new(least: Duration) -> AdaptiveTimeout {
         AdaptiveTimeout { least, now: least }
     }
 
-    /// For the next ask.
+    /// Returns the timeout for the next request.
     pub(crate) fn now(&self) -> Duration {
         self.now
     }
 
-    /// An ask was answered.
+    /// Records the latency of a response.
     pub(crate) fn answered(&mut self, took: Duration) {
         self.now = self.bounded(took * SLACK);
     }
 
-    /// An ask wasn't answered in time.
+    /// Records a timeout.
     pub(crate) fn passed(&mut self) {
         self.now = self.bounded(self.now * 2);
     }
@@ -60,8 +60,12 @@ mod tests {
         timeout.answered(120 * MS);
         assert_eq!(timeout.now(), 480 * MS);
         timeout.answered(2 * MS);
-        assert_eq!(timeout.now(), 50 * MS, "near again");
+        assert_eq!(
+            timeout.now(),
+            50 * MS,
+            "the timeout must return to its minimum"
+        );
         (0..40).for_each(|_| timeout.passed());
-        assert_eq!(timeout.now(), 1000 * MS, "and no longer");
+        assert_eq!(timeout.now(), 1000 * MS, "the timeout must be capped");
     }
 }

@@ -1,22 +1,22 @@
-//! The clock by which a group forgets the names of requests.
+//! The clock by which a group expires idempotency keys.
 //!
-//! It must never run ahead of what has really passed, or a name is forgotten early and its request executed twice.
-//! Clocks on the wall jump and differ, so none is asked: a leader goes on from the newest name that is kept, as fast as
-//! its own monotonic clock. Between two leaders the time stands still, which keeps names for longer.
+//! This clock must never run faster than real time, or a key would expire early and its request could execute twice.
+//! Wall clocks jump and differ, so none is used. A leader continues from the timestamp of the newest retained key, at
+//! the rate of its own monotonic clock. The time pauses between leaders, which only retains keys for longer.
 //!
-//! Why that is enough: of a name with time `t`, stamped at the real moment `r`, every later leader's time at `r2` is at
-//! most `t + (r2 - r)`. It is anchored at a name that was stamped before the anchor was cast (who was elected has in its
-//! log all that may ever be committed of earlier terms), so by induction the distance of any two names is at most what
-//! passed between them. A leader that hasn't applied all of that log yet is anchored too low: it forgets later, and
-//! the state machine lifts the time of its names to the newest that is kept.
+//! Why this suffices: if a key is stamped `t` at real time `r`, every later leader's time at `r2` is at most
+//! `t + (r2 - r)`. A leader anchors its clock at a key that was stamped before the anchoring, because an elected
+//! leader's log holds everything from earlier terms that can ever commit. By induction, the distance between two
+//! timestamps is at most the real time between them. A leader that has not applied its whole log anchors too low. It
+//! then expires keys later, and the state machine raises the timestamps of its keys to the newest retained one.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time since some origin, monotonic.
+/// A monotonic clock that returns the time since an arbitrary origin.
 pub type Clock = Arc<dyn Fn() -> Duration + Send + Sync>;
 
-/// The names that a replica keeps. Times are the group's, in ms; 0 without names.
+/// A summary of a replica's idempotency keys. Times are in the group's milliseconds, and are 0 without keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct IdempotencyKeys {
     pub(crate) count: usize,
@@ -24,19 +24,19 @@ pub(crate) struct IdempotencyKeys {
     pub(crate) newest: u64,
 }
 
-/// The time of a group, on its leader.
+/// The group's clock on its leader.
 pub(crate) struct IdempotencyClock {
     clock: Clock,
     window: Duration,
     term: u64,
-    /// The group's time...
+    /// The group's time at `origin`.
     base: u64,
-    /// ... when the clock showed this.
+    /// The reading of the monotonic clock at the last anchoring.
     origin: Duration,
 }
 
 impl IdempotencyClock {
-    /// Names are kept for `window`.
+    /// Creates a clock that retains keys for `window`.
     pub(crate) fn new(clock: Clock, window: Duration) -> IdempotencyClock {
         IdempotencyClock {
             clock,
@@ -47,7 +47,7 @@ impl IdempotencyClock {
         }
     }
 
-    /// For an entry of a term: the time of its names, and the one before which names are forgotten.
+    /// Returns, for an entry of this term, the timestamp of its idempotency keys and the time before which keys expire.
     pub(crate) fn now(&mut self, term: u64, names: IdempotencyKeys) -> (u64, u64) {
         let clock = (self.clock)();
         let passed = clock.saturating_sub(self.origin).as_millis() as u64;
@@ -75,7 +75,7 @@ mod tests {
         }
     }
 
-    /// A leader's time, and its clock in microseconds.
+    /// Returns a leader's idempotency clock and its underlying clock in microseconds.
     fn time() -> (IdempotencyClock, Arc<AtomicU64>) {
         let clock = Arc::new(AtomicU64::new(7_000_000));
         let shown = clock.clone();
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_of_names_goes_as_fast_as_the_clock() {
+    fn group_time_advances_with_the_monotonic_clock() {
         let (mut time, clock) = time();
         assert_eq!(time.now(1, names(0)), (0, 0));
         for _ in 0..10_000 {
@@ -97,18 +97,18 @@ mod tests {
     }
 
     #[test]
-    fn each_leader_goes_on_from_the_newest_name() {
+    fn new_leader_continues_from_the_newest_key() {
         let (mut time, clock) = time();
         assert_eq!(time.now(3, names(500_000)), (500_000, 440_000));
         clock.fetch_add(1_000_000, Ordering::Relaxed);
         assert_eq!(time.now(3, names(500_000)).0, 501_000);
-        // It led before, and again: what its clock did meanwhile is not the group's time.
+        // The replica leads again. The time that passed on its clock between the terms does not count.
         clock.fetch_add(9_000_000_000, Ordering::Relaxed);
         assert_eq!(time.now(5, names(500_500)), (500_500, 440_500));
     }
 
     #[test]
-    fn a_leader_that_lags_behind_is_lifted_and_not_the_other_way() {
+    fn lagging_clock_jumps_forward_and_never_back() {
         let (mut time, clock) = time();
         assert_eq!(time.now(1, names(0)).0, 0);
         clock.fetch_add(2_000, Ordering::Relaxed);

@@ -1,9 +1,8 @@
-//! The keys that have writes under way on the leader, so that a read waits for just those.
+//! Tracks the keys with in-flight writes on the leader, so that a read waits only for writes to its own keys.
 //!
-//! A read must see every operation on its keys that had been asked a revision for, been granted or
-//! proposed when it arrived (protocols.md §5): `at_least` alone gives a true cycle with two routers.
-//! At any time only a few *tickets* are open (one ask, and the entries under way), so a read asks each
-//! of them.
+//! A read must see every operation on its keys whose revision was requested, granted or proposed when the read arrived
+//! (protocols.md §5). With two routers, `at_least` alone would allow a real ordering cycle. Only a few *tickets* are
+//! open at a time (one oracle request and the in-flight entries), so a read checks each of them.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -11,16 +10,16 @@ use tokio::sync::watch;
 
 use crate::state::txn::ReadWriteSet;
 
-/// The fate of the writes of a ticket.
+/// The outcome of a ticket's writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Settled {
-    /// Applied, refused, or void: they can't get a revision from this ask any more.
+    /// The writes were applied, rejected or abandoned, and can no longer get a revision from this oracle request.
     Yes,
-    /// Leadership was lost with them under way: nobody here knows.
+    /// Leadership was lost with the writes in flight, so their outcome is unknown.
     Lost,
 }
 
-/// The writes under way in one group.
+/// The in-flight writes of one group.
 #[derive(Debug, Default)]
 pub(crate) struct InFlight {
     open: Mutex<Vec<Open>>,
@@ -33,8 +32,8 @@ struct Open {
     settled: watch::Receiver<Option<Settled>>,
 }
 
-/// Writes that share an ask, from the ask until they are applied or refused. Dropped unsettled, it is
-/// lost.
+/// Tracks the writes that share an oracle request until they are applied or rejected. A ticket that is dropped
+/// unsettled counts as lost.
 #[derive(Debug)]
 pub(crate) struct Ticket {
     id: u64,
@@ -42,7 +41,7 @@ pub(crate) struct Ticket {
     settled: watch::Sender<Option<Settled>>,
 }
 
-/// The writes that a read has to wait for.
+/// The writes that a read must wait for.
 #[derive(Debug, Default)]
 pub(crate) struct Wait {
     tickets: Vec<watch::Receiver<Option<Settled>>>,
@@ -50,10 +49,10 @@ pub(crate) struct Wait {
 
 impl InFlight {
     fn lock(&self) -> MutexGuard<'_, Vec<Open>> {
-        self.open.lock().expect("no panic under this lock")
+        self.open.lock().expect("the mutex is not poisoned")
     }
 
-    /// Opens a ticket for writes that touch these keys; to be called before their revisions are asked for.
+    /// Opens a ticket for writes to these keys. Must be called before their revisions are requested.
     pub(crate) fn open(self: &Arc<Self>, touched: ReadWriteSet) -> Ticket {
         let (settled, seen) = watch::channel(None);
         let mut open = self.lock();
@@ -70,12 +69,12 @@ impl InFlight {
         }
     }
 
-    /// The writes that a read of `key` has to wait for.
+    /// Returns the writes that a read of `key` must wait for.
     pub(crate) fn on_key(&self, key: &[u8]) -> Wait {
         self.matching(|touched| touched.writes_key(key))
     }
 
-    /// The same of two keys; the second may be empty: there is none.
+    /// Like `on_key`, with an optional second key; an empty key means none.
     pub(crate) fn on_keys(&self, key: &[u8], beside: &[u8]) -> Wait {
         match beside.is_empty() {
             true => self.on_key(key),
@@ -83,19 +82,20 @@ impl InFlight {
         }
     }
 
-    /// The writes that a read of `start..end` has to wait for, with a key beside it, if that isn't empty; an empty `end` is open.
+    /// Returns the writes that a read of `start..end` and an optional extra key must wait for. An empty `end` is
+    /// unbounded, and an empty extra key means none.
     pub(crate) fn on_range(&self, (start, end): (&[u8], &[u8]), beside: &[u8]) -> Wait {
         self.matching(|touched| {
             touched.writes_in(start, end) || !beside.is_empty() && touched.writes_key(beside)
         })
     }
 
-    /// All that has to be over before nothing older than now can follow.
+    /// Returns all in-flight writes. Once they are settled, no write with an earlier revision can follow.
     pub(crate) fn on_everything(&self) -> Wait {
         self.matching(|_| true)
     }
 
-    /// The writes that a read of all that a transaction touches has to wait for.
+    /// Returns the writes that a read of a transaction's keys must wait for.
     pub(crate) fn on_all(&self, reads: &ReadWriteSet) -> Wait {
         self.matching(|touched| touched.clashes_with_reads(reads))
     }
@@ -110,7 +110,7 @@ impl InFlight {
 }
 
 impl Ticket {
-    /// Nothing more comes of this ask.
+    /// Marks the ticket's writes as settled.
     pub(crate) fn settle(self) {
         self.settled.send_replace(Some(Settled::Yes));
     }
@@ -133,7 +133,7 @@ impl Wait {
         self.tickets.is_empty()
     }
 
-    /// Waits; `Lost` if the fate of any of the writes is unknown here.
+    /// Waits for all writes. Returns `Lost` if the outcome of any is unknown.
     pub(crate) async fn over(self) -> Settled {
         for mut ticket in self.tickets {
             let settled = match ticket.wait_for(Option::is_some).await {
@@ -172,7 +172,7 @@ mod tests {
         second.settle();
         assert!(
             futures::poll!(&mut b).is_pending(),
-            "the first is still open"
+            "the first ticket is still open"
         );
         first.settle();
         assert_eq!(b.await, Settled::Yes);

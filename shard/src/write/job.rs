@@ -1,4 +1,4 @@
-//! A write on its way to a log entry.
+//! A write that is queued for a log entry.
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -6,39 +6,39 @@ use tokio::time::Instant;
 use crate::caller::Caller;
 use crate::state::txn::ReadWriteSet;
 
-/// A write that waits.
+/// A queued write.
 pub(crate) struct WriteJob {
     pub(crate) caller: Caller,
     pub(crate) keys: WriteKeys,
-    /// Its place in a transaction, as far as the sequencer needs it.
+    /// The write's role in a transaction, as far as the sequencer needs it.
     pub(crate) step: Option<Step>,
     pub(crate) session: u64,
-    /// It is sequenced in this term or not at all.
+    /// The only term in which the write may be sequenced, if restricted.
     pub(crate) term: Option<u64>,
     pub(crate) encoded: Bytes,
     pub(crate) deadline: Instant,
 }
 
-/// The keys that a write touches, for reads that come while it is under way.
+/// The keys that a write accesses, for reads that arrive while it is in flight.
 pub(crate) enum WriteKeys {
     Key(Bytes),
     Many(ReadWriteSet),
-    /// Its keys are locked, or it changes none.
+    /// The write changes no keys, or only keys that it has already locked.
     Nothing,
 }
 
 /// A transaction or a step of one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// The coordinator's Prepare, or a transaction of this group alone: what follows is driven here.
+    /// The coordinator's Prepare, or a single-group transaction. This leader drives the remaining steps.
     Drive,
-    /// A participant's Prepare, with the age of its request: the older of two waits. 0: nothing is locked for it
-    /// elsewhere, so it waits for any.
+    /// A participant's Prepare, with its request's wait-die priority: the older of two transactions waits. Priority 0
+    /// means that the transaction holds no locks elsewhere and always waits.
     Join { attempt: u64, priority: u64 },
-    /// The decision of a coordinator that hasn't prepared itself, with the age of its request.
+    /// The decision of a coordinator that has not prepared, with its request's priority.
     Settle { priority: u64 },
-    /// A participant's part of the end of an attempt: its Commit or its Abort.
+    /// A participant's Commit or Abort.
     End { attempt: u64, commits: bool },
-    /// Anything else.
+    /// Any other step.
     Follow,
 }

@@ -1,4 +1,4 @@
-//! The way of a write: gathered, given revisions, proposed as one log entry, answered.
+//! The write path: writes are batched, given revisions, proposed as one log entry, and acknowledged.
 
 pub(crate) mod adaptive_timeout;
 pub(crate) mod idempotency_clock;

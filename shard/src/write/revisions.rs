@@ -1,8 +1,8 @@
-//! Revisions for all groups of a node: one ask at a time.
+//! Requests revisions for all groups of a node, with one oracle request at a time.
 //!
-//! What waits when an ask is sent shares the granted block, in order; what comes later waits for the
-//! next ask; nothing of a block is kept. So a revision is always granted after the batch that gets it
-//! existed, which is what makes revisions follow real time (protocols.md §1, §2).
+//! The batches that are waiting when a request is sent share the granted block, in order. Later batches wait for the
+//! next request, and no part of a block is saved. A revision is therefore always granted after its batch was formed,
+//! which makes revisions follow real time (protocols.md §1, §2).
 
 use std::sync::Arc;
 
@@ -13,13 +13,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::metrics;
 
-/// Asks that may wait on a node: one a group, and a few for those whose asker gave up.
+/// The capacity of a node's request queue: one request per group, plus some abandoned ones.
 const QUEUE_ASKS_MAX: usize = 4096;
 
 /// The source of revisions.
 pub trait RevisionSource: Send + Sync + 'static {
-    /// Asks the oracle for `count` consecutive revisions; the first of them, or `None` if there is no
-    /// answer. A block is granted only after a quorum round that began after this call.
+    /// Requests `count` consecutive revisions from the oracle. Returns the first, or `None` if the request failed. A
+    /// block is granted only after a quorum round that began after this call.
     fn ask(&self, count: u32) -> BoxFuture<'static, Option<u64>>;
 }
 
@@ -28,14 +28,14 @@ struct Ask {
     granted: oneshot::Sender<u64>,
 }
 
-/// Asks for the groups of a node. Cheap to clone.
+/// Requests revisions for the groups of a node. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Revisions {
     queue: mpsc::Sender<Ask>,
 }
 
 impl Revisions {
-    /// Starts the asking task; it ends on `shutdown`.
+    /// Starts the request task, which runs until `shutdown`.
     pub(crate) fn start(source: Arc<dyn RevisionSource>, shutdown: CancellationToken) -> Revisions {
         let (queue, asks) = mpsc::channel(QUEUE_ASKS_MAX);
         tokio::spawn(async move {
@@ -44,8 +44,8 @@ impl Revisions {
         Revisions { queue }
     }
 
-    /// The first of `count` consecutive revisions; `None` if there was no answer. Dropping the future
-    /// makes the ask void.
+    /// Returns the first of `count` consecutive revisions, or `None` if the request failed. Dropping the future
+    /// abandons the request.
     pub(crate) async fn ask(&self, count: u32) -> Option<u64> {
         let (granted, first) = oneshot::channel();
         let count = count + planted::unless(planted::JOINS_AFTER_ASK, 0, 16);
@@ -64,14 +64,14 @@ async fn run(source: Arc<dyn RevisionSource>, mut queue: mpsc::Receiver<Ask>) {
         }
         let Some(mut next) = source.ask(count).await else {
             metrics::ask_failed();
-            // The askers see their sender go and ask again.
+            // The requesters see their channel close and retry.
             asks.clear();
             continue;
         };
         for ask in asks.drain(..) {
             let first = next;
             next += u64::from(ask.count);
-            // Void meanwhile: its part of the block is thrown away.
+            // If the request was abandoned, its part of the block is discarded.
             let _ = ask.granted.send(first);
         }
     }
@@ -83,7 +83,7 @@ mod tests {
 
     use super::*;
 
-    /// Grants from a counter, each ask when told to.
+    /// Grants revisions from a counter, each request when the test releases it.
     struct Counter {
         next: Mutex<u64>,
         asked: mpsc::UnboundedSender<(u32, oneshot::Sender<()>)>,
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn later_asks_wait_for_the_next_block() {
+    async fn later_requests_wait_for_the_next_block() {
         let (asked, mut asks) = mpsc::unbounded_channel();
         let source = Arc::new(Counter {
             next: Mutex::new(1),
@@ -118,7 +118,7 @@ mod tests {
         });
         let (count, go) = asks.recv().await.unwrap();
         assert_eq!(count, 2);
-        // These come while the first ask is open.
+        // These requests arrive while the first is in flight.
         let mut second = tokio_test_task(revisions.ask(3));
         let mut third = tokio_test_task(revisions.ask(4));
         assert!(futures::poll!(&mut second).is_pending());
@@ -126,7 +126,10 @@ mod tests {
         go.send(()).unwrap();
         assert_eq!(first.await.unwrap(), Some(1));
         let (count, go) = asks.recv().await.unwrap();
-        assert_eq!(count, 7, "both that waited, and nothing that was left");
+        assert_eq!(
+            count, 7,
+            "the block must cover exactly the two waiting requests"
+        );
         go.send(()).unwrap();
         assert_eq!((second.await, third.await), (Some(3), Some(6)));
     }
@@ -136,7 +139,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failed_ask_is_seen_by_the_askers() {
+    async fn oracle_failure_reaches_the_requesters() {
         let (asked, mut asks) = mpsc::unbounded_channel();
         let source = Arc::new(Counter {
             next: Mutex::new(1),

@@ -1,8 +1,8 @@
-//! Writes that need no revision, because they would change nothing.
+//! Detects no-op writes, which need no revision.
 //!
-//! The leader looks at what it has applied, without a proof that it still leads and without waiting for what is under
-//! way: a guess, which costs a write that does change something next to nothing. Who is told "nothing" reads then as of
-//! a revision that was granted before, and that is proof.
+//! The leader checks its applied state without confirming its leadership or waiting for in-flight writes. The check is
+//! only a prediction, and adds almost no cost to writes that do change something. After a no-op verdict, the caller
+//! confirms it with a snapshot read at a previously granted revision.
 
 use caucus_api::shard::{Answer, Prepare, Txn, Write};
 use caucus_api::{TxnOpAnswer, WriteAction};
@@ -13,13 +13,13 @@ use crate::state::ReplicaView;
 use crate::state::txn::{self, LocalStore, Trouble, View};
 use crate::state::versions::{self, ReadAt};
 
-/// More isn't read for a guess.
+/// The maximum bytes that a no-op check reads.
 pub(crate) const LOOKED_BYTES_MAX: usize = 64 << 10;
-/// Scans of more vnodes take a while.
+/// The maximum number of vnodes in a no-op check; scanning more would be slow.
 const VNODES_MAX: usize = 4;
 
-/// Whether a write would change nothing, as far as is known here. In doubt it is executed, which also says what is
-/// wrong with it.
+/// Whether a write appears to be a no-op on the local state. If unsure, returns `false`, so that the write is executed
+/// and any problem is reported.
 pub(crate) fn changes_nothing(group: &Group, published: &ReplicaView, write: &Write) -> bool {
     match &write.action {
         Some(WriteAction::Delete(_)) if write.condition.is_none() => {
@@ -43,7 +43,7 @@ pub(crate) fn changes_nothing(group: &Group, published: &ReplicaView, write: &Wr
     }
 }
 
-/// Whether a compare of a transaction over groups fails by what this one has of it.
+/// Whether a compare of a cross-group transaction fails on this group's share alone.
 pub(crate) fn fails_here(
     group: &Group,
     published: &ReplicaView,
@@ -65,7 +65,8 @@ fn is_absent(group: &Group, published: &ReplicaView, write: &Write) -> Option<bo
     Some(found.ok()?.is_none())
 }
 
-/// Looks at what is applied in some vnodes; `None`: not at these, or it would take too long.
+/// Runs a check on the applied state of some vnodes. Returns `None` if they cannot be read here or the check is too
+/// expensive.
 fn look(
     group: &Group,
     published: &ReplicaView,
@@ -81,7 +82,7 @@ fn look(
     let view = group.view();
     let occupied = published.occupied();
     let store = LocalStore {
-        // Without a snapshot: it is a guess.
+        // No snapshot is needed for a prediction.
         reader: view.engine().as_ref(),
         storage: view.storage(),
         routing,
@@ -104,7 +105,7 @@ fn would_write(tree: &Txn, view: &View<'_>) -> Result<bool, Trouble> {
     txn::would_write(tree, &path, view)
 }
 
-/// Whether a transaction has changed anything, by its answers.
+/// Whether a transaction changed anything, judging by its responses.
 pub(crate) fn has_changed(answers: &[Answer]) -> bool {
     answers.iter().any(|answer| match &answer.answer {
         Some(

@@ -1,11 +1,11 @@
-//! What stands in a certificate.
+//! Reads fields of X.509 certificates.
 
 use std::io;
 
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
-/// The common names and DNS names that a certificate is for.
+/// Returns the common names and DNS names of a certificate.
 pub(crate) fn of(cert: &CertificateDer<'_>) -> io::Result<Vec<String>> {
     let invalid = |_| io::Error::other("the certificate is not valid X.509");
     let (_, cert) = X509Certificate::from_der(cert).map_err(invalid)?;
@@ -20,20 +20,20 @@ pub(crate) fn of(cert: &CertificateDer<'_>) -> io::Result<Vec<String>> {
     Ok(common.chain(others).map(str::to_owned).collect())
 }
 
-/// The common name of who has it, by which users are known.
+/// Returns the subject's common name, which identifies a user.
 pub(crate) fn common_name(cert: &CertificateDer<'_>) -> Option<String> {
     let (_, cert) = X509Certificate::from_der(cert).ok()?;
     let mut names = cert.subject().iter_common_name();
     Some(names.next()?.as_str().ok()?.to_owned())
 }
 
-/// When it expires, in seconds of Unix time.
+/// Returns the expiry time in Unix seconds.
 pub(crate) fn expires_at(cert: &CertificateDer<'_>) -> io::Result<i64> {
     let (_, cert) = X509Certificate::from_der(cert).map_err(io::Error::other)?;
     Ok(cert.validity().not_after.timestamp())
 }
 
-/// Refuses who isn't among the allowed; none are named: all are.
+/// Rejects a certificate that has none of the allowed names. An empty list allows all.
 pub(crate) fn check(allowed: &[String], cert: Option<&CertificateDer<'_>>) -> io::Result<()> {
     let Some(cert) = cert.filter(|_| !allowed.is_empty()) else {
         return Ok(());
@@ -43,7 +43,7 @@ pub(crate) fn check(allowed: &[String], cert: Option<&CertificateDer<'_>>) -> io
         true => Ok(()),
         false => {
             let why = format!(
-                "its certificate is for {}, and only {} may come",
+                "its certificate is for {}, but the allowed names are {}",
                 names.join(", "),
                 allowed.join(", ")
             );

@@ -1,4 +1,4 @@
-//! The dialing side.
+//! The client side of TLS.
 
 use std::io;
 use std::path::PathBuf;
@@ -17,19 +17,19 @@ use crate::files::provider;
 use crate::fresh::Fresh;
 use crate::{Error, Identity, Stream, verifier};
 
-/// What a client wants to see, and shows.
+/// The files that configure a TLS client.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClientFiles {
-    /// The authorities that may have signed a server's certificate; `None`: those that this machine trusts.
+    /// The CA certificates for verifying servers. `None` uses the system trust store.
     pub ca: Option<PathBuf>,
-    /// Certificates of servers that aren't taken any more.
+    /// The revocation lists (CRLs) for server certificates.
     pub revoked: Option<PathBuf>,
-    /// What it shows to a server that asks.
+    /// The client certificate and key for mutual TLS.
     pub identity: Option<Identity>,
 }
 
 impl ClientFiles {
-    /// As the files are now. `Err` names the one that can't be used.
+    /// Builds a configuration from the current files. An error names the invalid file.
     pub fn config(&self) -> Result<ClientConfig, Error> {
         let builder = builder()?;
         let builder = match &self.ca {
@@ -60,14 +60,15 @@ fn builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, Error> {
     builder.map_err(|why| Error::of("TLS".as_ref(), why))
 }
 
-/// An authority that can't be read, or a machine without any, isn't an error before a certificate is to be checked.
+/// Loads the system trust store. An unreadable CA or an empty store causes an error only when a certificate is
+/// verified.
 fn of_this_machine() -> Arc<RootCertStore> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     Arc::new(roots)
 }
 
-/// For who only asks where no TLS is spoken: it trusts nobody.
+/// Returns a configuration that trusts no CA, for clients that use only plaintext endpoints.
 pub fn trusting_nobody() -> Result<ClientConfig, Error> {
     let nobody = RootCertStore::empty();
     Ok(builder()?
@@ -75,7 +76,7 @@ pub fn trusting_nobody() -> Result<ClientConfig, Error> {
         .with_no_client_auth())
 }
 
-/// Makes connections through TLS.
+/// Opens TLS connections.
 pub struct Connector {
     config: Fresh<ClientConfig>,
 }
@@ -87,7 +88,7 @@ impl std::fmt::Debug for Connector {
 }
 
 impl Connector {
-    /// Reads the files. `Err` names the one that can't be used. `protocols`: those that are asked for.
+    /// Loads the files. An error names the invalid file. `protocols` lists the ALPN protocols to offer.
     pub fn open(files: ClientFiles, protocols: Vec<Vec<u8>>) -> Result<Connector, Error> {
         let identity = files.identity.clone().map(|one| [one.cert, one.key]);
         let all = identity.into_iter().flatten();
@@ -102,7 +103,7 @@ impl Connector {
         })
     }
 
-    /// Connects to the server at `authority`, `host:port`; without a connector as it is, else through TLS.
+    /// Connects to `authority` (`host:port`), over TLS if a connector is given and in plaintext otherwise.
     pub async fn dial(tls: Option<&Connector>, authority: &str) -> io::Result<Stream> {
         let stream = TcpStream::connect(authority).await?;
         stream.set_nodelay(true)?;
@@ -113,7 +114,8 @@ impl Connector {
         Ok(Stream::Tls(Box::new(stream.into())))
     }
 
-    /// Comes to terms with the server at `authority`, `host:port`, whose certificate must be for that host.
+    /// Performs the handshake with the server at `authority` (`host:port`), whose certificate must be valid for that
+    /// host.
     pub async fn connect<S>(&self, authority: &str, stream: S) -> io::Result<TlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,

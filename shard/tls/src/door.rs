@@ -1,4 +1,4 @@
-//! The client port's way in.
+//! Accepts plaintext or TLS connections on the client port.
 
 use std::io;
 use std::pin::Pin;
@@ -12,24 +12,24 @@ use tokio_rustls::TlsStream;
 use crate::Acceptor;
 use crate::certificate::common_name;
 
-/// A record of a handshake begins with this byte, and nothing that HTTP begins with.
+/// The first byte of a TLS handshake record. No HTTP request begins with it.
 const HANDSHAKE: u8 = 0x16;
-/// What somebody hears who speaks HTTP where TLS is spoken; as a whole, since nothing may follow.
+/// The complete response to a plaintext HTTP request on a TLS port, after which the connection is closed.
 const SPEAK_TLS: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\ncontent-length: 44\r\n\
     connection: close\r\n\r\nthis port speaks TLS: ask with https:// here";
 
-/// Lets clients in: as they come, or through TLS.
+/// Accepts client connections, either in plaintext or over TLS.
 #[derive(Debug, Clone, Default)]
 pub struct Door(Option<Arc<Acceptor>>);
 
 impl Door {
-    /// Through TLS, and no other way.
+    /// Creates an acceptor that allows only TLS.
     pub fn tls(acceptor: Acceptor) -> Door {
         Door(Some(Arc::new(acceptor)))
     }
 
-    /// Who lets them in through TLS.
+    /// Returns the TLS acceptor, if TLS is enabled.
     pub fn acceptor(&self) -> Option<&Arc<Acceptor>> {
         self.0.as_ref()
     }
@@ -63,19 +63,19 @@ impl Door {
 /// A connection between a client and a node.
 #[derive(Debug)]
 pub enum Stream {
-    /// As it came.
+    /// A plaintext connection.
     Plain(TcpStream),
-    /// Through TLS.
+    /// A TLS connection.
     Tls(Box<TlsStream<TcpStream>>),
 }
 
 impl Stream {
-    /// Whether nobody on the way can read it.
+    /// Returns whether the connection is encrypted.
     pub fn is_encrypted(&self) -> bool {
         matches!(self, Stream::Tls(_))
     }
 
-    /// The common name in the certificate that the client has shown; `None` unless an authority was asked for it.
+    /// Returns the common name of the client certificate, or `None` unless mutual TLS is configured.
     pub fn certified_name(&self) -> Option<String> {
         let Stream::Tls(stream) = self else {
             return None;

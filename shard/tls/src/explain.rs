@@ -1,4 +1,4 @@
-//! Errors in words that say what to do.
+//! Actionable messages for TLS errors.
 
 use std::error::Error;
 use std::io;
@@ -10,14 +10,14 @@ const NO_COMMON_ALGORITHM: &str =
     "the two sides have no TLS cipher suite, key exchange or signature algorithm in common";
 const NO_COMMON_PROTOCOL: &str = "the two sides have no application protocol (ALPN) in common";
 
-/// What went wrong with TLS, if it was that.
+/// Describes the TLS error in an error's chain of causes, if there is one.
 pub fn explain(error: &(dyn Error + 'static)) -> Option<String> {
     let mut cause = Some(error);
     while let Some(error) = cause {
         if let Some(error) = error.downcast_ref::<rustls::Error>() {
             return Some(said(error));
         }
-        // What an I/O error has within isn't its source.
+        // `source` skips the error that an I/O error wraps.
         let within = error
             .downcast_ref::<io::Error>()
             .and_then(io::Error::get_ref);
@@ -29,7 +29,7 @@ pub fn explain(error: &(dyn Error + 'static)) -> Option<String> {
     None
 }
 
-/// The reason for an error: TLS's, or that of the innermost error, which says it best: "Connection refused".
+/// Returns the most specific cause of an error: the TLS error, or else the innermost one, such as "Connection refused".
 pub fn root_cause(error: &(dyn Error + 'static)) -> String {
     if let Some(why) = explain(error) {
         return why;
@@ -45,9 +45,9 @@ fn said(error: &rustls::Error) -> String {
     use AlertDescription as Alert;
     match error {
         rustls::Error::InvalidCertificate(why) => match why {
-            // An authority of the same name may have another key.
+            // A CA with the same name may have a different key.
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                "the other side's certificate is signed by no authority that is trusted here"
+                "the other side's certificate is not signed by a trusted CA"
                     .to_owned()
             }
             CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
@@ -56,12 +56,12 @@ fn said(error: &rustls::Error) -> String {
             CertificateError::Revoked => "the other side's certificate was revoked".to_owned(),
             _ => format!("the other side's certificate isn't valid: {}", certificate_fault(why)),
         },
-        rustls::Error::NoCertificatesPresented => "the other side shows no certificate".to_owned(),
-        rustls::Error::InvalidMessage(_) => "the other side doesn't speak TLS".to_owned(),
+        rustls::Error::NoCertificatesPresented => "the other side presented no certificate".to_owned(),
+        rustls::Error::InvalidMessage(_) => "the other side does not use TLS".to_owned(),
         rustls::Error::AlertReceived(alert) => match alert {
-            Alert::CertificateRequired => "the other side wants a certificate".to_owned(),
+            Alert::CertificateRequired => "the other side requires a client certificate".to_owned(),
             Alert::UnknownCA | Alert::DecryptError => {
-                "the other side trusts no authority that has signed our certificate".to_owned()
+                "the other side does not trust the CA that signed our certificate".to_owned()
             }
             Alert::CertificateExpired => "our certificate has expired".to_owned(),
             Alert::CertificateRevoked => "our certificate was revoked".to_owned(),
@@ -89,7 +89,7 @@ fn said(error: &rustls::Error) -> String {
     }
 }
 
-/// Why a certificate cannot be used, with the remedy where there is one.
+/// Explains why a certificate cannot be used, with the remedy if there is one.
 pub(crate) fn certificate_fault(error: &CertificateError) -> String {
     let fault = match error {
         CertificateError::BadEncoding => "it is not valid X.509",

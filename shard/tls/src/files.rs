@@ -1,4 +1,4 @@
-//! What stands in the files.
+//! Reads certificate, key and CRL files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use rustls::sign::CertifiedKey;
 
 use crate::explain::certificate_fault;
 
-/// A file that can't be used, or files that don't go together.
+/// An invalid file, or files that do not match each other.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{0}")]
 pub struct Error(String);
@@ -34,9 +34,9 @@ impl Error {
 /// A certificate and its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// The certificate, and those between it and its authority; PEM, or DER for one alone.
+    /// The certificate and its intermediates in PEM, or a single certificate in DER.
     pub cert: PathBuf,
-    /// Its private key, not encrypted.
+    /// The unencrypted private key.
     pub key: PathBuf,
 }
 
@@ -74,7 +74,7 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
 }
 
 impl Identity {
-    /// The two, as they are now.
+    /// Loads the certificate chain and key from the current files.
     pub(crate) fn read(&self) -> Result<CertifiedKey, Error> {
         let certs = certificates(&self.cert)?;
         let text = read(&self.key)?;
@@ -84,7 +84,7 @@ impl Identity {
                 PrivateKeyDer::from_pem_slice(&text).map_err(|why| self.no_key(&text, &why))?
             }
         };
-        // The certificate itself should be the first, and isn't always.
+        // The leaf certificate should come first, but some files have another order.
         let mut invalid = None;
         for first in 0..certs.len() {
             let mut chain = certs.clone();
@@ -107,7 +107,7 @@ impl Identity {
         Err(Error::of(
             &self.key,
             format!(
-                "this isn't the key of the certificate in {}",
+                "this key does not match the certificate in {}",
                 self.cert.display()
             ),
         ))
@@ -121,13 +121,13 @@ impl Identity {
             ),
             false => Error::of(
                 &self.key,
-                format!("no private key is here: {}", pem_fault(text, why)),
+                format!("no private key found: {}", pem_fault(text, why)),
             ),
         }
     }
 }
 
-/// A file's bytes. Text that was saved as UTF-16 or with a mark at its beginning is the same text.
+/// Reads a file, converting UTF-16 to UTF-8 and stripping a byte order mark.
 fn read(file: &Path) -> Result<Vec<u8>, Error> {
     let bytes = fs::read(file).map_err(|why| Error::of(file, why))?;
     let wide = |unit: fn([u8; 2]) -> u16| {
@@ -144,7 +144,7 @@ fn read(file: &Path) -> Result<Vec<u8>, Error> {
     })
 }
 
-/// All of a kind that a file has; one at least.
+/// Returns all objects of one kind in a file, and fails if there is none.
 pub(crate) fn all<T: PemObject + From<Vec<u8>>>(file: &Path, kind: &str) -> Result<Vec<T>, Error> {
     let text = read(file)?;
     if is_der(&text) {
@@ -153,7 +153,7 @@ pub(crate) fn all<T: PemObject + From<Vec<u8>>>(file: &Path, kind: &str) -> Resu
     let found = T::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>();
     let found = found.map_err(|why| Error::of(file, pem_fault(&text, &why)))?;
     match found.is_empty() {
-        true => Err(Error::of(file, format!("no {kind} is here"))),
+        true => Err(Error::of(file, format!("no {kind} found"))),
         false => Ok(found),
     }
 }

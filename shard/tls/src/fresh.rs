@@ -1,4 +1,4 @@
-//! Something made of files, made anew when they change.
+//! A value built from files, and rebuilt when they change.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
@@ -9,11 +9,11 @@ use tokio::time::Instant;
 
 use crate::Error;
 
-/// Between two looks at the files.
+/// The minimum interval between checks of the files.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 type Make<T> = Box<dyn Fn() -> Result<T, Error> + Send + Sync>;
-/// Tells one state of a file from another; `None`: it can't be looked at.
+/// The inode, modification time and size of a file, or `None` if its metadata cannot be read.
 type Stamp = Option<(u64, i64, i64, u64)>;
 
 pub(crate) struct Fresh<T> {
@@ -30,7 +30,7 @@ struct State<T> {
 
 impl<T> Fresh<T> {
     pub(crate) fn new(files: Vec<PathBuf>, make: Make<T>) -> Result<Fresh<T>, Error> {
-        // Before they are read: what changes meanwhile is read again.
+        // Take the stamps before reading, so that a concurrent change triggers a reload.
         let of = stamps(&files);
         let state = State {
             made: Arc::new(make()?),
@@ -44,9 +44,9 @@ impl<T> Fresh<T> {
         })
     }
 
-    /// What the files say, or said a moment ago.
+    /// Returns the current value, which may lag the files by one check interval.
     pub(crate) fn get(&self) -> Arc<T> {
-        let mut state = self.state.lock().expect("no panic under this lock");
+        let mut state = self.state.lock().expect("the mutex is not poisoned");
         if state.looked.elapsed() >= LOOK_EVERY {
             state.looked = Instant::now();
             let now = stamps(&self.files);
@@ -54,10 +54,10 @@ impl<T> Fresh<T> {
                 state.of = now;
                 match (self.make)() {
                     Ok(made) => {
-                        tracing::info!(files = ?self.files, "certificates were read again");
+                        tracing::info!(files = ?self.files, "certificates reloaded");
                         state.made = Arc::new(made);
                     }
-                    // Perhaps only one of them is there yet: the next change is looked at.
+                    // Only one of the files may have been replaced so far. The next change triggers another reload.
                     Err(error) => {
                         tracing::warn!(%error, "certificate reload failed; keeping the current certificates")
                     }

@@ -1,12 +1,12 @@
-//! TLS from files: certificates, keys and authorities, read again when they change.
+//! TLS configured from files: certificates, keys and CAs are reloaded when they change.
 //!
 //! ```text
-//!  Files ──▶ Acceptor ──▶ Door ──▶ the client port, plain or through TLS
-//!    └─────▶ Connector ──────────▶ clients, and nodes that dial each other
+//!  Files ──▶ Acceptor ──▶ client port, plaintext or TLS
+//!    └─────▶ Connector ─▶ clients, and connections between nodes
 //! ```
 //!
-//! A connection keeps what it began with; the next one has what the files say by then. Files that can't be used are told of
-//! in the log, and what was there before goes on.
+//! An established connection keeps its configuration, and new connections use the current files. If a reload fails, the
+//! error is logged and the previous configuration stays in use.
 
 mod certificate;
 mod client;

@@ -22,11 +22,11 @@ struct Window {
 }
 
 impl LogBudget {
-    /// `Some` if the line for a remote host and a reason may be logged now, with the number of lines that were suppressed since
-    /// the previous one.
+    /// Returns `Some` if the line for a remote host and a reason may be logged now, with the number of lines suppressed
+    /// since the previous one.
     pub fn admit(&self, from: Option<SocketAddr>, reason: &str) -> Option<u64> {
         let host = from.map(|from| from.ip());
-        let mut window = self.0.lock().expect("no panic under this lock");
+        let mut window = self.0.lock().expect("the mutex is not poisoned");
         if window
             .started
             .is_none_or(|started| started.elapsed() >= WINDOW)

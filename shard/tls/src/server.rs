@@ -1,4 +1,4 @@
-//! The accepting side.
+//! The server side of TLS.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,36 +17,36 @@ use crate::files::provider;
 use crate::fresh::Fresh;
 use crate::{Error, Identity, LogBudget, certificate, root_cause, verifier};
 
-/// A version of TLS.
+/// A TLS protocol version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Version {
-    /// 1.2.
+    /// TLS 1.2.
     Tls12,
-    /// 1.3.
+    /// TLS 1.3.
     Tls13,
 }
 
-/// What a server shows, and wants to see.
+/// The files and settings that configure a TLS server.
 #[derive(Debug, Clone)]
 pub struct ServerFiles {
-    /// What it shows.
+    /// The server certificate and key.
     pub identity: Identity,
-    /// Clients must show a certificate that one of these authorities has signed; `None`: they needn't show any.
+    /// The CA certificates for verifying clients (mutual TLS). With `None`, clients need no certificate.
     pub client_ca: Option<PathBuf>,
-    /// Certificates of clients that aren't taken any more.
+    /// The revocation lists (CRLs) for client certificates.
     pub revoked: Option<PathBuf>,
-    /// The names of which a client's certificate must have one; none: any will do.
+    /// The allowed names, one of which a client certificate must have. An empty list allows any name.
     pub client_names: Vec<String>,
-    /// The oldest version that is spoken.
+    /// The minimum TLS version.
     pub oldest: Version,
-    /// The protocols that are offered, the best one first.
+    /// The ALPN protocols to offer, in order of preference.
     pub protocols: Vec<Vec<u8>>,
 }
 
-/// What the files have made.
+/// The server configuration built from the files.
 struct Shown {
     config: Arc<ServerConfig>,
-    /// In seconds of Unix time.
+    /// The expiry time of the certificate in Unix seconds.
     expires_at: i64,
 }
 
@@ -86,7 +86,7 @@ impl ServerFiles {
     }
 }
 
-/// Takes connections through TLS.
+/// Accepts TLS connections.
 pub struct Acceptor {
     shown: Fresh<Shown>,
     refusals: LogBudget,
@@ -100,7 +100,7 @@ impl std::fmt::Debug for Acceptor {
 }
 
 impl Acceptor {
-    /// Reads the files. `Err` names the one that can't be used.
+    /// Loads the files. An error names the invalid file.
     pub fn open(files: ServerFiles) -> Result<Acceptor, Error> {
         let identity = files.identity.clone();
         let all = [
@@ -119,7 +119,7 @@ impl Acceptor {
         })
     }
 
-    /// When the certificate in use expires, in seconds of Unix time.
+    /// Returns the expiry time of the current certificate in Unix seconds.
     pub fn expires_at(&self) -> i64 {
         self.shown.get().expires_at
     }
@@ -153,7 +153,8 @@ impl Acceptor {
         }
     }
 
-    /// Comes to terms with a client. An error is for the log: the client is told what TLS has an alert for.
+    /// Performs the handshake with a client. Errors are meant for the log; the client receives only a TLS alert, where
+    /// one applies.
     pub async fn accept<S>(&self, stream: S) -> io::Result<TlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,

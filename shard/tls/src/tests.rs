@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 
 use crate::{Acceptor, ClientFiles, Connector, Identity, ServerFiles, Version, explain};
 
-/// An authority with what it has signed, in files.
+/// A test CA and the certificates that it has signed, stored in files.
 struct Authority {
     dir: TempDir,
     issuer: Issuer<'static, KeyPair>,
@@ -44,7 +44,7 @@ impl Authority {
         self.dir.path().join(name)
     }
 
-    /// Signs a certificate for `localhost` with a common name and, as its number, that name's length.
+    /// Signs a certificate for `localhost` with a common name, using the name's length as the serial number.
     fn sign(&self, name: &str, until: i32) -> Identity {
         let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
@@ -61,7 +61,7 @@ impl Authority {
         identity
     }
 
-    /// A list with the certificates of these names.
+    /// Writes a CRL that revokes the certificates with these names.
     fn revoke(&self, names: &[&str]) -> PathBuf {
         let revoked = |name: &&str| RevokedCertParams {
             serial_number: SerialNumber::from(name.len() as u64),
@@ -102,7 +102,7 @@ impl Authority {
     }
 }
 
-/// Lets a client talk to a server; what each side says of it if it goes wrong.
+/// Connects a client to a server. On failure, returns the server's and the client's error messages.
 async fn meet(server: &Acceptor, client: ClientFiles, host: &str) -> Result<(), (String, String)> {
     let client = Connector::open(client, Vec::new()).unwrap();
     let (here, there) = duplex(1 << 16);
@@ -127,7 +127,7 @@ async fn meet(server: &Acceptor, client: ClientFiles, host: &str) -> Result<(), 
 }
 
 #[tokio::test]
-async fn who_shows_what_is_asked_for_comes_in() {
+async fn valid_client_certificate_is_accepted_and_others_are_rejected() {
     let authority = Authority::new();
     let node = authority.sign("node", 2100);
     let open = |files| Acceptor::open(files).unwrap();
@@ -155,11 +155,11 @@ async fn who_shows_what_is_asked_for_comes_in() {
         ..authority.client(None)
     };
     for (client, said) in [
-        (authority.client(None), "shows no certificate"),
-        (shows("eve", 2100), "only ann may come"),
+        (authority.client(None), "presented no certificate"),
+        (shows("eve", 2100), "the allowed names are ann"),
         (shows("ann", 2001), "has expired"),
         (shows("revoked", 2100), "was revoked"),
-        (strange, "no authority that is trusted here"),
+        (strange, "not signed by a trusted CA"),
     ] {
         let (server, client) = meet(&server, client, "localhost:1").await.unwrap_err();
         assert!(server.contains(said), "{said}: {server}, {client}");
@@ -168,7 +168,7 @@ async fn who_shows_what_is_asked_for_comes_in() {
 }
 
 #[tokio::test]
-async fn a_client_trusts_nobody_else() {
+async fn client_rejects_invalid_server_certificates() {
     let authority = Authority::new();
     let stranger = Authority::new();
     let server = |identity| Acceptor::open(authority.server(identity)).unwrap();
@@ -183,7 +183,7 @@ async fn a_client_trusts_nobody_else() {
             &good,
             stranger.client(None),
             "localhost:1",
-            "no authority that is trusted here",
+            "not signed by a trusted CA",
         ),
         (&good, authority.client(None), "elsewhere:1", "isn't valid"),
         (&old, authority.client(None), "localhost:1", "has expired"),
@@ -195,7 +195,7 @@ async fn a_client_trusts_nobody_else() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn changed_files_count_from_the_next_connection_on() {
+async fn changed_files_apply_to_new_connections() {
     let (first, second) = (Authority::new(), Authority::new());
     let identity = first.sign("node", 2100);
     let server = Acceptor::open(first.server(identity.clone())).unwrap();
@@ -206,7 +206,7 @@ async fn changed_files_count_from_the_next_connection_on() {
             .unwrap();
     };
     let other = second.sign("node", 2100);
-    // Half of the change is none: the certificate isn't the key's.
+    // A partial update is ignored, because the certificate does not match the key.
     replace(&identity.cert, &other.cert);
     tokio::time::advance(Duration::from_secs(2)).await;
     assert_eq!(
@@ -222,7 +222,7 @@ async fn changed_files_count_from_the_next_connection_on() {
 }
 
 #[tokio::test]
-async fn files_may_be_saved_in_any_way() {
+async fn certificate_files_may_use_any_common_encoding() {
     let authority = Authority::new();
     let identity = authority.sign("node", 2100);
     let pem = fs::read_to_string(&identity.cert).unwrap();
@@ -238,7 +238,7 @@ async fn files_may_be_saved_in_any_way() {
         pem.replace('\n', "\r\n").into_bytes(),
         format!("\u{feff}subject: node\n{pem}").into_bytes(),
         wide,
-        // The authority first.
+        // The CA certificate comes first.
         format!("{ca}{pem}").into_bytes(),
     ] {
         fs::write(&identity.cert, saved).unwrap();
@@ -251,7 +251,7 @@ async fn files_may_be_saved_in_any_way() {
 }
 
 #[test]
-fn a_file_that_cannot_be_used_is_named() {
+fn error_names_the_invalid_file() {
     let authority = Authority::new();
     let (one, other) = (authority.sign("one", 2100), authority.sign("other", 2100));
     let refused = |cert: &Path, key: &Path| {
@@ -271,17 +271,17 @@ fn a_file_that_cannot_be_used_is_named() {
         (
             refused(&one.cert, &other.key),
             &other.key,
-            "isn't the key of the certificate",
+            "does not match the certificate",
         ),
         (
             refused(&one.key, &one.key),
             &one.key,
-            "no certificate is here",
+            "no certificate found",
         ),
         (
             refused(&one.cert, &one.cert),
             &one.cert,
-            "no private key is here",
+            "no private key found",
         ),
         (refused(&one.cert, &locked), &locked, "the key is encrypted"),
         (

@@ -1,9 +1,8 @@
-//! Money is moved from account to account, and there is always as much of it: whoever looks at all accounts at once
-//! finds the same sum.
+//! The bank checker: transfers between accounts preserve the total, so every atomic read of all accounts returns the
+//! same sum.
 //!
-//! A line `bank` says which the accounts are: `{"accounts": ["a", "b"], "total": 200}`. Values of a key are never
-//! written twice, so an account's value is a number that is new, with the balance in its last digits: [`value`] and
-//! [`balance`].
+//! A `bank` line declares the accounts: `{"accounts": ["a", "b"], "total": 200}`. No value is written to a key twice,
+//! so an account's value is a unique number with the balance in its last digits. See `value` and `balance`.
 
 use std::collections::BTreeSet;
 
@@ -13,21 +12,21 @@ use crate::Violation;
 use crate::history::{History, Outcome, Step};
 
 const NAME: &str = "bank";
-/// Balances are below.
+/// The exclusive upper bound of a balance.
 const BALANCES: u64 = 1000;
 
-/// The written form of a balance; `unique` is used once.
+/// Encodes a balance as an account value. `unique` must not be reused.
 pub fn value(unique: u64, balance: u64) -> u64 {
-    assert!(balance < BALANCES, "a balance has three digits");
+    assert!(balance < BALANCES, "a balance has at most three digits");
     unique * BALANCES + balance
 }
 
-/// The balance in an account's value.
+/// Decodes the balance from an account value.
 pub fn balance(value: &Value) -> Option<u64> {
     value.as_u64().map(|value| value % BALANCES)
 }
 
-/// Checks everything that looked at all accounts.
+/// Checks every read that covers all accounts.
 pub fn check(history: &History) -> Vec<Violation> {
     let Some(bank) = history.of("bank").next() else {
         return Vec::new();
@@ -47,7 +46,7 @@ pub fn check(history: &History) -> Vec<Violation> {
         let balances: Vec<Option<u64>> = of_the_bank.map(|(_, value)| balance(value)).collect();
         let sum: Option<u64> = balances.iter().copied().sum();
         if sum != Some(total) {
-            let why = format!("{balances:?} are {sum:?} in all, and not {total}");
+            let why = format!("the balances {balances:?} sum to {sum:?}, expected {total}");
             found.push(Violation::new(NAME, index, why));
         }
     };
@@ -71,7 +70,7 @@ pub fn check(history: &History) -> Vec<Violation> {
         found.push(Violation::new(
             NAME,
             bank.index,
-            "nobody looked at all accounts",
+            "no read covered all accounts",
         ));
     }
     found
@@ -100,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_always_as_much() {
+    fn total_balance_is_constant() {
         let good = begin()
             .then(ok(6, r#"[["r","a",3050],["r","b",4150]]"#))
             .then(ok(6, r#"[["r","b",4150],["r","x",null],["r","a",3050]]"#))
@@ -117,18 +116,18 @@ mod tests {
         ] {
             assert_eq!(violations(begin().then(ok(6, bad))), 1, "{bad}");
         }
-        assert_eq!(violations(begin()), 1, "nobody looked");
+        assert_eq!(violations(begin()), 1, "no read covers all accounts");
     }
 
     #[test]
-    fn in_the_end_too() {
+    fn final_state_has_the_total_balance() {
         let end = |state: &str| violations(begin().say(Type::Ok, "harness", "final", state));
         assert_eq!(end(r#"[["a",3050,6],["b",4150,6],["c",7,1]]"#), 0);
         assert_eq!(end(r#"[["a",3050,6],["b",4149,6]]"#), 1);
     }
 
     #[test]
-    fn a_value_says_its_balance() {
+    fn value_encodes_the_balance() {
         assert_eq!(value(7, 42), 7042);
         assert_eq!(balance(&Value::from(7042)), Some(42));
         assert_eq!(balance(&Value::Null), None);

@@ -1,8 +1,8 @@
-//! Cause and effect: of each pair, the cause is written and acknowledged before the effect is written with the same
-//! number, in another place; numbers of a pair rise.
+//! The causality checker. For each pair of keys, a client writes a number to the cause, waits for the acknowledgement,
+//! and then writes the same number to the effect, which is stored elsewhere. The numbers of a pair increase.
 //!
-//! A pair is two keys, `…/cause…` and the same with `effect` in its place. Reads of one operation are of the same moment;
-//! those of different ones have an order if one had ended before the other began. No revision is looked at.
+//! A pair consists of a key `…/cause…` and the same key with `effect` substituted. The reads of one operation are
+//! atomic. Reads of different operations are ordered if one completed before the other started. Revisions are ignored.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::history::{History, Outcome, Step};
 
 const NAME: &str = "causal";
 
-/// A number that somebody read.
+/// A number returned by a read.
 #[derive(Debug, Clone, Copy)]
 struct Seen {
     number: u64,
@@ -26,7 +26,7 @@ struct Pair {
     effects: Vec<Seen>,
 }
 
-/// Checks the pairs of a history.
+/// Checks all cause and effect pairs in a history.
 pub fn check(history: &History) -> Vec<Violation> {
     let mut found = Vec::new();
     for (effect, pair) in pairs(history) {
@@ -79,7 +79,7 @@ impl Pair {
             for seen in [highest.as_ref(), together].into_iter().flatten() {
                 if seen.number > cause.number {
                     let why = format!(
-                        "{effect} is {} in line {}, and its cause is still {}",
+                        "{effect} is {} in line {}, but its cause is still {}",
                         seen.number, seen.index, cause.number
                     );
                     found.push(Violation::new(NAME, cause.index, why));
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn causes_come_first() {
+    fn effect_is_never_visible_before_its_cause() {
         for good in [
             &[r#"[["r","/p/cause1/r",2],["r","/p/effect1/r",2]]"#][..],
             &[r#"[["r","/p/effect1/r",1],["r","/p/cause1/r",2]]"#],

@@ -1,9 +1,9 @@
-//! Counters count: nothing that was acknowledged is missing, and nothing is counted twice.
+//! The counter checker: no acknowledged increment is lost, and none is applied twice.
 //!
-//! Lines `counter`, from `invoke` to `ok`: `{"counter": "c", "add": 1, "is": 17}` adds and is told what it is then;
-//! `{"counter": "c", "is": 17}` looks. `rev` is the revision of the answer: an addition happens at it, a look sees all up
-//! to it. What a counter is beyond the additions that were acknowledged by then are additions of unknown outcome: they can't
-//! be more than were tried, and never get less.
+//! A call is a pair of `counter` lines, from `invoke` to `ok`. `{"counter": "c", "add": 1, "is": 17}` is an increment
+//! with the resulting value, and `{"counter": "c", "is": 17}` is a read. `rev` is the revision of the response: an
+//! increment takes effect at that revision, and a read sees everything up to it. Any excess over the acknowledged
+//! increments must come from indeterminate ones, so the excess never exceeds their sum and never decreases.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -12,10 +12,10 @@ use crate::history::{History, Line, Process, Type};
 
 const NAME: &str = "counters";
 
-/// A call.
+/// An increment or a read of a counter.
 #[derive(Debug, Clone)]
 struct Call {
-    /// The revision, and whether it looks: looks see what happened at it.
+    /// The sort key: the revision, and whether the call is a read. Reads sort after the write at the same revision.
     at: (u64, bool),
     begun: u64,
     ended: u64,
@@ -25,7 +25,7 @@ struct Call {
     kind: Type,
 }
 
-/// Checks the counters of a history.
+/// Checks all counters in a history.
 pub fn check(history: &History) -> Vec<Violation> {
     let mut found = Vec::new();
     for (counter, calls) in calls(history) {
@@ -65,7 +65,7 @@ fn calls(history: &History) -> BTreeMap<String, Vec<Call>> {
             calls.entry(name(line)).or_default().push(call);
         }
     }
-    // Nobody has ever told how these ended.
+    // Calls without a completion line are indeterminate.
     for line in history
         .of("counter")
         .filter(|line| line.kind == Type::Invoke)
@@ -94,7 +94,10 @@ fn one(counter: &str, calls: Vec<Call>, found: &mut Vec<Violation>) {
     for call in &known {
         let mut violation = |why: String| found.push(Violation::new(NAME, call.index, why));
         if call.add > 0 && before.replace(call.at.0) == Some(call.at.0) {
-            violation(format!("two additions to {counter} at {}", call.at.0));
+            violation(format!(
+                "two increments of {counter} at revision {}",
+                call.at.0
+            ));
         }
         acknowledged += call.add;
         let tried = unknown.iter().filter(|other| other.begun < call.ended);
@@ -102,21 +105,21 @@ fn one(counter: &str, calls: Vec<Call>, found: &mut Vec<Violation>) {
         let Some(more) = call.is.checked_sub(acknowledged) else {
             let missing = acknowledged - call.is;
             violation(format!(
-                "{missing} are missing in {counter} at {}",
+                "{counter} is too low by {missing} at revision {}",
                 call.at.0
             ));
             continue;
         };
         if more < beyond {
             violation(format!(
-                "{} got lost in {counter} by {}",
+                "{} previously observed increments of {counter} are lost at revision {}",
                 beyond - more,
                 call.at.0
             ));
         }
         if more > tried {
             violation(format!(
-                "{counter} is {} at {}: {} too many, somebody is counted twice",
+                "{counter} is {} at revision {}, too high by {}: an increment was applied twice",
                 call.is,
                 call.at.0,
                 more - tried
@@ -127,13 +130,13 @@ fn one(counter: &str, calls: Vec<Call>, found: &mut Vec<Violation>) {
     real_time(counter, &known, found);
 }
 
-/// A later call stands later.
+/// Checks that the revision order of the calls respects real time.
 fn real_time(counter: &str, calls: &[Call], found: &mut Vec<Violation>) {
     let mut latest: Option<&Call> = None;
     for call in calls {
         if let Some(other) = latest.filter(|other| call.ended < other.begun) {
             let why = format!(
-                "{counter} at {} had ended before line {} began, which stands before it",
+                "the call on {counter} at revision {} completed before line {} started, but is ordered after it",
                 call.at.0, other.index
             );
             found.push(Violation::new(NAME, call.index, why));
@@ -149,7 +152,8 @@ mod tests {
     use super::*;
     use crate::hand_made::Made;
 
-    /// `+3@5`: an addition, told 3 at revision 5; `=3@5`: a look; `+?`: an addition of unknown outcome; `+!`: one that failed.
+    /// Counts the violations in a list of calls. `+3@5` is an increment that returned 3 at revision 5, `=3@5` is a
+    /// read, `+?` is an indeterminate increment and `+!` is a failed one.
     fn violations(calls: &[&str]) -> usize {
         let mut made = Made::new();
         let mut revisions = Vec::new();
@@ -181,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_count() {
+    fn lost_and_duplicate_increments_are_detected() {
         for good in [
             &["+1@5", "=1@5", "+2@6", "=2@9"][..],
             &["=0@4", "+1@5"],

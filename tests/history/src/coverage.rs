@@ -1,16 +1,17 @@
-//! A fault that didn't happen, or that nothing was done during, proves nothing: such a run has failed.
+//! The coverage checker. A fault that was never injected, or that overlapped no client operations, proves nothing, so
+//! such a run fails.
 //!
-//! The header says what was meant to happen: `{"nemesis": ["kill"], "least": {"all": 1000, "during": 50, "after": 20}}`.
-//! A fault begins and ends with lines of the process `nemesis`, whose `f` is its name and whose value has the `step`
-//! `begin` or `end`. With `"effects": true` in the header the line of the end says how much of the fault was felt, in
-//! `effect`: something, or it wasn't there.
+//! The header declares the expectations: `{"nemesis": ["kill"], "least": {"all": 1000, "during": 50, "after": 20}}`. A
+//! fault is delimited by two lines of the process `nemesis`, whose `f` is the fault's name and whose value has the
+//! `step` `begin` or `end`. If the header has `"effects": true`, the `end` line must report a nonzero `effect`, which
+//! measures the fault's impact.
 
 use crate::Violation;
 use crate::history::{History, Outcome, Process};
 
 const NAME: &str = "coverage";
 
-/// Checks that a history is worth checking; one without a header asks for nothing.
+/// Checks that a history meets the coverage declared in its header. A history without a header always passes.
 pub fn check(history: &History) -> Vec<Violation> {
     let Some(header) = history.of("header").next() else {
         return Vec::new();
@@ -27,7 +28,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     if header.value["effects"] == true {
         for (name, begun, ..) in faults.iter().filter(|fault| fault.3 == 0) {
             violation(format!(
-                "nothing was felt of {name}, which began at {begun}"
+                "the fault {name} that started at {begun} had no effect"
             ));
         }
     }
@@ -41,11 +42,11 @@ pub fn check(history: &History) -> Vec<Violation> {
     let mut at_least = |what: &str, count: usize, least: u64| {
         if (count as u64) < least {
             violation(format!(
-                "{count} answers {what}, and at least {least} are wanted"
+                "{count} responses {what}, expected at least {least}"
             ));
         }
     };
-    at_least("in all", times.len(), least("all"));
+    at_least("in total", times.len(), least("all"));
     for (name, begun, ended, _) in &faults {
         let during = times
             .iter()
@@ -60,11 +61,11 @@ pub fn check(history: &History) -> Vec<Violation> {
     let after = times.iter().filter(|(begin, _)| *begin > last);
     at_least("after the last fault", after.count(), least("after"));
     let placed = operations.iter().filter(|o| o.at.is_some());
-    at_least("with a place in a log", placed.count(), least("placed"));
+    at_least("with a log position", placed.count(), least("placed"));
     found
 }
 
-/// A fault: name, begin, end, how much of it was felt.
+/// A fault's name, start time, end time and measured effect.
 type Fault = (String, u64, u64, u64);
 
 fn faults(history: &History) -> Vec<Fault> {
@@ -108,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_name_their_places() {
+    fn responses_must_report_log_positions() {
         let answers = |pieces| {
             let header = r#"{"least":{"placed":1}}"#;
             let made = Made::new().say(Type::Info, "harness", "header", header);
@@ -120,18 +121,18 @@ mod tests {
     }
 
     #[test]
-    fn a_run_needs_its_faults_and_enough_work() {
+    fn run_requires_its_faults_and_enough_operations() {
         let header = r#"{"nemesis":["kill"],"least":{"all":5,"during":2,"after":2}}"#;
         assert_eq!(run(header, 2, 2), 0);
-        assert_eq!(run(header, 1, 3), 1, "too little during the fault");
-        assert_eq!(run(header, 3, 1), 1, "too little after it");
-        assert_eq!(run(header, 2, 1), 2, "and too little in all");
+        assert_eq!(run(header, 1, 3), 1, "too few operations during the fault");
+        assert_eq!(run(header, 3, 1), 1, "too few operations after the fault");
+        assert_eq!(run(header, 2, 1), 2, "also too few operations in total");
         let other = r#"{"nemesis":["kill","pause"]}"#;
-        assert_eq!(run(other, 2, 2), 1, "a fault that never happened");
+        assert_eq!(run(other, 2, 2), 1, "a fault that was never injected");
     }
 
     #[test]
-    fn a_fault_needs_an_effect() {
+    fn fault_must_have_an_effect() {
         let felt = |header: &str, end: &str| {
             let made = Made::new()
                 .say(Type::Info, "harness", "header", header)
@@ -143,7 +144,11 @@ mod tests {
         assert_eq!(felt(header, r#"{"step":"end","effect":3}"#), 0);
         assert_eq!(felt(header, r#"{"step":"end","effect":0}"#), 1);
         assert_eq!(felt(header, r#"{"step":"end"}"#), 1);
-        assert_eq!(felt(header, r#"{"step":"middle"}"#), 1, "it has no end");
+        assert_eq!(
+            felt(header, r#"{"step":"middle"}"#),
+            1,
+            "the fault has no end line"
+        );
         assert_eq!(felt(r#"{"nemesis":["cut"]}"#, r#"{"step":"end"}"#), 0);
     }
 }

@@ -1,4 +1,4 @@
-//! The transactions on lists, by a checker that isn't ours and looks at no revision: `adya`, an Elle.
+//! Checks list-append transactions with `adya`, a third-party implementation of Elle that ignores revisions.
 
 use adya::{Opts, Valid, Workload};
 
@@ -6,10 +6,10 @@ use crate::Violation;
 use crate::history::{History, Line};
 
 const NAME: &str = "elle";
-/// The longest explanation that is passed on.
+/// The maximum length of a reported explanation, in characters.
 const LETTERS_MAX: usize = 600;
 
-/// Checks the transactions of a history that append to lists or only read lists.
+/// Checks the transactions that only append to or read lists.
 pub fn check(history: &History) -> Vec<Violation> {
     let lines: Vec<String> = history
         .of("txn")
@@ -30,7 +30,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     let report = adya::check(&parsed, Workload::ListAppend, &options);
     match report.valid {
         Valid::True => Vec::new(),
-        // What can't be decided wasn't checked.
+        // An inconclusive result counts as a violation, because the history was not verified.
         _ => {
             let why = format!("{:?}: {:?}", report.anomaly_types, report.anomalies);
             let why: String = why.chars().take(LETTERS_MAX).collect();
@@ -39,7 +39,8 @@ pub fn check(history: &History) -> Vec<Violation> {
     }
 }
 
-/// Answers that may come from the past are no part of the order.
+/// Whether a line is an unconditional transaction on lists. Stale reads are excluded, because they are not part of the
+/// order.
 fn on_lists(line: &Line) -> bool {
     let steps = line.value.as_array().map_or(&[][..], |steps| steps);
     let fits = |step: &serde_json::Value| {
@@ -48,7 +49,7 @@ fn on_lists(line: &Line) -> bool {
     !line.stale && line.compares.is_empty() && !steps.is_empty() && steps.iter().all(fits)
 }
 
-/// A list that nobody has appended to is empty.
+/// Serializes a line for `adya`. A read of a missing list becomes an empty list.
 fn plain(line: &Line) -> String {
     let mut line = line.clone();
     if line.kind == crate::history::Type::Ok {
@@ -67,7 +68,7 @@ mod tests {
     use crate::hand_made::{Made, ok, unknown};
 
     #[test]
-    fn good_transactions_pass() {
+    fn valid_transactions_pass() {
         let made = Made::new()
             .then(ok(5, r#"[["append","a",1],["r","b",null]]"#))
             .then(unknown(r#"[["append","a",2]]"#))
@@ -78,10 +79,10 @@ mod tests {
     }
 
     #[test]
-    fn bad_ones_do_not() {
+    fn anomalies_are_detected() {
         let bad = [
             (
-                "half of a transaction",
+                "a partially applied transaction",
                 Made::new()
                     .then(ok(5, r#"[["append","a",1],["append","b",1]]"#))
                     .then(ok(6, r#"[["r","a",[1]],["r","b",null]]"#)),
@@ -95,7 +96,7 @@ mod tests {
                     .then(ok(8, r#"[["r","a",[1,2]]]"#)),
             ),
             (
-                "an element twice",
+                "a duplicate element",
                 Made::new()
                     .then(ok(5, r#"[["append","a",1]]"#))
                     .then(ok(6, r#"[["r","a",[1,1]]]"#)),

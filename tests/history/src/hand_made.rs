@@ -1,11 +1,11 @@
-//! Histories made by hand, for the tests of the checkers.
+//! A builder of synthetic histories for the checkers' tests.
 
 use serde_json::Value;
 
 use crate::history::{History, Line, Position, Process, Type};
 use crate::record::line;
 
-/// An operation that is to be put into a history.
+/// An operation to add to a history.
 #[derive(Debug, Clone)]
 pub(crate) struct Piece {
     begin: Line,
@@ -21,19 +21,19 @@ fn piece(kind: Type, steps: &str) -> Piece {
     }
 }
 
-/// It was answered, at a revision.
+/// Returns an operation that succeeded at a revision.
 pub(crate) fn ok(rev: u64, steps: &str) -> Piece {
     let mut piece = piece(Type::Ok, steps);
     piece.end.rev = Some(rev);
     piece
 }
 
-/// It certainly hasn't happened.
+/// Returns an operation that definitely did not take effect.
 pub(crate) fn failed(steps: &str) -> Piece {
     piece(Type::Fail, steps)
 }
 
-/// Nobody knows.
+/// Returns an operation with an unknown outcome.
 pub(crate) fn unknown(steps: &str) -> Piece {
     piece(Type::Info, steps)
 }
@@ -56,9 +56,9 @@ impl Piece {
         })
     }
 
-    /// Group, epoch, term, index.
+    /// Sets the log position: group, epoch, term and index.
     pub(crate) fn at(self, [group, epoch, term, index]: [u64; 4]) -> Piece {
-        let group = u32::try_from(group).expect("a small number");
+        let group = u32::try_from(group).expect("the group id fits in a u32");
         self.each(|line| {
             line.at = Some(Position {
                 group,
@@ -91,7 +91,7 @@ impl Piece {
 pub(crate) struct Made {
     lines: Vec<Line>,
     clients: u64,
-    /// The end of an operation that goes on.
+    /// The completion line and client of the pending operation.
     open: Option<(Line, u64)>,
 }
 
@@ -109,12 +109,12 @@ impl Made {
         self.lines.push(line);
     }
 
-    /// An operation after all before it.
+    /// Adds an operation that starts after all completed ones.
     pub(crate) fn then(self, piece: Piece) -> Made {
         self.beside(vec![piece])
     }
 
-    /// Operations at the same time.
+    /// Adds concurrent operations.
     pub(crate) fn beside(mut self, pieces: Vec<Piece>) -> Made {
         let first = self.clients + 1;
         self.clients += pieces.len() as u64;
@@ -127,7 +127,7 @@ impl Made {
         self
     }
 
-    /// An operation that goes on until [`close`](Self::close).
+    /// Starts an operation that stays pending until [`close`](Self::close).
     pub(crate) fn open(mut self, piece: Piece) -> Made {
         self.clients += 1;
         self.push(piece.begin, self.clients);
@@ -136,12 +136,12 @@ impl Made {
     }
 
     pub(crate) fn close(mut self) -> Made {
-        let (end, client) = self.open.take().expect("one goes on");
+        let (end, client) = self.open.take().expect("an operation is pending");
         self.push(end, client);
         self
     }
 
-    /// A line of something else.
+    /// Adds a line that is not a transaction.
     pub(crate) fn say(mut self, kind: Type, by: &str, f: &str, value: &str) -> Made {
         let value = serde_json::from_str(value).expect("JSON");
         self.push(line(kind, Process::Other(by.to_owned()), f, value), 0);

@@ -1,15 +1,17 @@
-//! The form of a history: lines of JSON, as Jepsen's.
+//! The history format: JSON lines, as in Jepsen.
 //!
 //! ```json
 //! {"index":8,"time":1200,"type":"invoke","process":3,"f":"txn","value":[["w","/a/k",41],["r","/b/k",null]]}
 //! {"index":9,"time":1300,"type":"ok","process":3,"f":"txn","value":[["w","/a/k",41],["r","/b/k",7]],"rev":88,"mods":[0,61]}
 //! ```
 //!
-//! `time` is of one clock, in ns. `ok`: it was answered; `fail`: it certainly didn't happen; `info`, or no second
-//! line: nobody knows. Steps: `r` reads, `w` writes, `d` deletes, `append` appends to a list. `if` holds compares,
-//! `[key, value]` each, null for a key that isn't there, and `held` says whether all held; if not, no step was executed.
-//! `rev` is the revision of the answer, `at` its group, epoch, term and entry, and `mods` says for each step that read
-//! when its value was written.
+//! `time` is in nanoseconds, from a single clock. The type `ok` means success, `fail` means that the operation
+//! definitely did not take effect, and `info` or a missing completion line means that the outcome is unknown.
+//!
+//! The steps are `r` (read), `w` (write), `d` (delete) and `append` (append to a list). `if` holds the compares, each
+//! as `[key, value]` with null for a missing key. `held` says whether all compares succeeded; otherwise no step was
+//! executed. `rev` is the revision of the response, and `at` is its group, epoch, term and log index. `mods` gives the
+//! modification revision of the value that each step read.
 
 use std::collections::HashMap;
 use std::sync::OnceLock;
@@ -17,85 +19,85 @@ use std::sync::OnceLock;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The subject of a line.
+/// The event type of a line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Type {
-    /// A client begins.
+    /// A client starts an operation.
     Invoke,
-    /// It was answered.
+    /// The operation succeeded.
     Ok,
-    /// It certainly has not happened.
+    /// The operation definitely did not take effect.
     Fail,
-    /// Nobody knows; or something that isn't an operation.
+    /// The outcome is unknown, or the line is not an operation.
     Info,
 }
 
-/// The writer of a line: a client by its number, or something else by its name.
+/// The process that recorded a line: a numbered client or a named component.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Process {
-    /// A client; after an unknown outcome it goes on under another number.
+    /// A client. After an unknown outcome, the client continues under a new number.
     Client(u64),
-    /// `harness`, `nemesis`, …
+    /// A named component, such as `harness` or `nemesis`.
     Other(String),
 }
 
-/// The place of an answer in the log of its group.
+/// The position of a response in its group's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
-    /// The group.
+    /// The group id.
     pub group: u32,
-    /// Of the cluster map by which the group was found.
+    /// The epoch of the cluster map that routed the request.
     pub epoch: u64,
     /// The term of the entry.
     pub term: u64,
-    /// The entry: of a write its own, of a read the last that it has seen.
+    /// The log index: the entry of a write, or the last entry visible to a read.
     pub index: u64,
 }
 
-/// A line.
+/// One event in a history.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Line {
-    /// Counts the lines.
+    /// The sequence number of the line.
     pub index: u64,
-    /// In ns.
+    /// The time of the event, in nanoseconds.
     pub time: u64,
-    /// The subject of the line.
+    /// The event type.
     #[serde(rename = "type")]
     pub kind: Type,
-    /// The writer of the line.
+    /// The process that recorded the line.
     pub process: Process,
-    /// The operation.
+    /// The name of the operation.
     pub f: String,
-    /// With what; what came of it.
+    /// The arguments and results of the operation.
     #[serde(default)]
     pub value: Value,
-    /// Compares that all have to hold.
+    /// The compares, all of which must succeed.
     #[serde(rename = "if", default, skip_serializing_if = "Vec::is_empty")]
     pub compares: Vec<(String, Value)>,
-    /// Whether they held.
+    /// Whether all compares succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<bool>,
-    /// The revision of the answer.
+    /// The revision of the response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rev: Option<u64>,
-    /// Of an answer without a revision of its own: it is of this one or a later one.
+    /// A lower bound on the revision of a response that has no exact revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at_least: Option<u64>,
-    /// The place of the answer in a log, if it has one place in one.
+    /// The log position of the response, if it has a single one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<Position>,
-    /// The revisions at which each step's finding was written; 0: it read nothing.
+    /// The modification revision of the value that each step read, or 0 if the step read nothing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub mods: Vec<u64>,
-    /// The name that the client gave the request.
+    /// The idempotency key of the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idem: Option<String>,
-    /// It may have been answered from the past.
+    /// Whether the response may be stale.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stale: bool,
-    /// The reason that it failed, or isn't known.
+    /// The error that caused a failure or an unknown outcome.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
@@ -103,18 +105,18 @@ pub struct Line {
 /// A step of a transaction.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Step {
-    /// Reads a key; what it read, null for nothing.
+    /// Reads a key. The value is the result, or null for a missing key.
     Read(String, Value),
-    /// Writes it.
+    /// Writes a key.
     Write(String, Value),
-    /// Removes it.
+    /// Deletes a key.
     Delete(String),
     /// Appends to a list.
     Append(String, Value),
 }
 
 impl Step {
-    /// The key.
+    /// Returns the key that the step accesses.
     pub fn key(&self) -> &str {
         match self {
             Step::Read(key, _) | Step::Write(key, _) | Step::Delete(key) | Step::Append(key, _) => {
@@ -123,79 +125,79 @@ impl Step {
         }
     }
 
-    /// Whether it changes something.
+    /// Whether the step modifies its key.
     pub fn writes(&self) -> bool {
         !matches!(self, Step::Read(..))
     }
 }
 
-/// The end of an operation.
+/// The outcome of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was answered.
+    /// The operation succeeded.
     Ok,
-    /// It certainly has not happened.
+    /// The operation definitely did not take effect.
     Fail,
-    /// Nobody knows.
+    /// The operation may or may not have taken effect.
     Unknown,
 }
 
-/// A transaction of a client, from its beginning to its end.
+/// A client transaction, from invocation to completion.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Operation {
-    /// The line of its end, or of its beginning if it has none.
+    /// The index of the completion line, or of the invocation line if there is no completion.
     pub index: u64,
-    /// The time of its beginning.
+    /// The invocation time.
     pub begun: u64,
-    /// The time of its end; never, if its outcome isn't known: it may happen yet.
+    /// The completion time. It is `u64::MAX` for an unknown outcome, because the operation may still take effect.
     pub ended: u64,
-    /// The way it ended.
+    /// The outcome of the transaction.
     pub outcome: Outcome,
-    /// Its compares.
+    /// The compares of the transaction.
     pub compares: Vec<(String, Value)>,
-    /// Whether that held; `true` if it compared nothing.
+    /// Whether all compares succeeded; `true` if there are none.
     pub held: bool,
-    /// Its steps, with what was read if it was answered.
+    /// The steps, including the values read if the transaction succeeded.
     pub steps: Vec<Step>,
-    /// The revision of the answer; 0: there is none.
+    /// The revision of the response, or 0 if there is none.
     pub rev: u64,
-    /// As in [`Line::at_least`]; 0: there is none.
+    /// The value of [`Line::at_least`], or 0 if there is none.
     pub at_least: u64,
-    /// As in [`Line::at`].
+    /// The log position, from [`Line::at`].
     pub at: Option<Position>,
-    /// As in [`Line::mods`].
+    /// The modification revisions, from [`Line::mods`].
     pub mods: Vec<u64>,
-    /// As in [`Line::idem`].
+    /// The idempotency key, from [`Line::idem`].
     pub idem: Option<String>,
-    /// As in [`Line::stale`].
+    /// Whether the response may be stale, from [`Line::stale`].
     pub stale: bool,
 }
 
 impl Operation {
-    /// Whether it changes something, if it happens.
+    /// Whether the operation modifies a key if it takes effect.
     pub fn writes(&self) -> bool {
         self.held && self.steps.iter().any(Step::writes)
     }
 }
 
-/// The fault of a file that is no history.
+/// An error in parsing a history.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It can't be read as one.
+    /// The line with this number is malformed.
     #[error("line {0}: {1}")]
     Malformed(usize, String),
 }
 
-/// The doings of clients, and the answers to them.
+/// A record of client requests and their responses.
 #[derive(Debug, Clone, Default)]
 pub struct History {
-    /// In their order; not to be changed any more when they have been looked at.
+    /// The lines in order. They must not change once the operations have been computed and cached.
     pub lines: Vec<Line>,
     operations: OnceLock<Vec<Operation>>,
 }
 
 impl History {
-    /// A history of these lines, which are in their order.
+    /// Creates a history from ordered lines.
     pub fn new(lines: Vec<Line>) -> History {
         History {
             lines,
@@ -203,11 +205,11 @@ impl History {
         }
     }
 
-    /// Reads lines of JSON.
+    /// Parses JSON lines.
     ///
     /// # Errors
     ///
-    /// The first line that is none of a history, or of an operation that makes no sense.
+    /// Fails at the first line that is malformed, is out of order or contains an invalid step.
     pub fn parse(text: &str) -> Result<History, Error> {
         let mut lines: Vec<Line> = Vec::new();
         for (at, text) in text.lines().enumerate() {
@@ -223,26 +225,29 @@ impl History {
                 return Err(Error::Malformed(at + 1, "out of order".to_owned()));
             }
             if line.f == "txn" && steps(&line.value).is_none() {
-                return Err(Error::Malformed(at + 1, "an unknown step".to_owned()));
+                return Err(Error::Malformed(
+                    at + 1,
+                    "invalid transaction step".to_owned(),
+                ));
             }
             lines.push(line);
         }
         Ok(History::new(lines))
     }
 
-    /// Lines of JSON.
+    /// Serializes the history as JSON lines.
     pub fn to_text(&self) -> String {
         let lines = self.lines.iter();
         let line = |line| serde_json::to_string(line).unwrap_or_default() + "\n";
         lines.map(line).collect()
     }
 
-    /// The lines of something else than transactions.
+    /// Returns the lines whose operation name is `f`.
     pub fn of<'h>(&'h self, f: &'h str) -> impl Iterator<Item = &'h Line> {
         self.lines.iter().filter(move |line| line.f == f)
     }
 
-    /// The transactions, in the order of their beginnings.
+    /// Returns the transactions in invocation order.
     pub fn operations(&self) -> &[Operation] {
         self.operations.get_or_init(|| self.pair())
     }
@@ -318,7 +323,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_paired_by_their_process() {
+    fn lines_are_paired_by_process() {
         let text = r#"
 {"index":0,"time":0,"type":"info","process":"harness","f":"header","value":{"seed":7}}
 {"index":1,"time":10,"type":"invoke","process":3,"f":"txn","value":[["w","/a",1]],"if":[["/a",null]]}
@@ -338,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn malformed_histories_are_rejected() {
         for text in [
             "{}",
             r#"{"index":0,"time":0,"type":"ok","process":1,"f":"txn","value":[["x","/a"]]}"#,

@@ -1,8 +1,8 @@
-//! The end of all keys: acknowledged writes are there, unless something later has taken their place; and nothing else
-//! is. And so it is at the revision of each listing on the way.
+//! The final-state checker: the store contains exactly the acknowledged writes that were not overwritten or deleted
+//! later. The same must hold for each listing at its revision.
 //!
-//! A line `final` is all that the store holds after it has healed: `[[key, value, revision of its last change], …]`,
-//! with the revision as of which it was read in `rev`. Lines `list` are the same of a prefix (`sets`).
+//! A `final` line is the content of the store after all faults are healed: `[[key, value, modification revision], …]`,
+//! with the revision of the read in `rev`. A `list` line holds the same for a prefix (see `sets`).
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -15,10 +15,10 @@ use crate::sets::{Listing, listings};
 
 const NAME: &str = "last";
 
-/// The value of each key, and its revision.
+/// The value and modification revision of each key.
 type State<'o> = BTreeMap<&'o str, (&'o Value, u64)>;
 
-/// Checks the last states of a history, and its listings.
+/// Checks the final states and the listings in a history.
 pub fn check(history: &History, order: &Order) -> Vec<Violation> {
     let mut found = Vec::new();
     let mut listed: Vec<(u64, &Line, &str, &Value)> = Vec::new();
@@ -30,7 +30,11 @@ pub fn check(history: &History, order: &Order) -> Vec<Violation> {
     for (line, prefix, entries) in all.chain(some) {
         match line.rev {
             Some(revision) => listed.push((revision, line, prefix, entries)),
-            None => found.push(Violation::new(NAME, line.index, "it has no revision")),
+            None => found.push(Violation::new(
+                NAME,
+                line.index,
+                "the listing has no revision",
+            )),
         }
     }
     listed.sort_by_key(|(revision, line, ..)| (*revision, line.index));
@@ -77,11 +81,11 @@ fn registers(
     for (key, value, at) in entries_of(entries).filter(|(_, value, _)| !value.is_array()) {
         match expected.remove(key) {
             None => violation(format!(
-                "{key} is there, and nobody wrote it, or it was removed"
+                "{key} exists, but was never written or was deleted"
             )),
             Some((written, written_at)) if value != written || *at != written_at => {
                 violation(format!(
-                    "{key} is {value} of {at}, and {written} was written at {written_at}"
+                    "{key} is {value} with revision {at}, but {written} was written at revision {written_at}"
                 ));
             }
             Some(_) => {}
@@ -89,14 +93,16 @@ fn registers(
     }
     let seen_gone: HashSet<&str> = order.gone.iter().map(|(key, _)| &key[..]).collect();
     for (key, (value, at)) in expected {
-        // Since when isn't known of those that were seen gone later.
+        // A key that was later observed missing may already have been deleted at this revision.
         if !order.may_be_gone.contains(key) && !seen_gone.contains(key) {
-            violation(format!("{key} is lost: {value} was written at {at}"));
+            violation(format!(
+                "{key} is lost: {value} was written at revision {at}"
+            ));
         }
     }
 }
 
-/// A list has what was appended, in that order; what perhaps was, once at most.
+/// Checks that each list contains the appended elements in order, and each indeterminate append at most once.
 fn lists(
     order: &Order,
     revision: u64,
@@ -131,27 +137,28 @@ fn lists(
             if expected.next_if(|expected| *expected == element).is_some() {
                 seen.insert(element);
             } else if !seen.insert(element.clone()) {
-                violation(format!("{element} is twice in {key}"));
+                violation(format!("{element} appears twice in {key}"));
             } else if !order.perhaps.contains(&(key.to_owned(), element.clone())) {
                 violation(format!(
-                    "{element} is in {key} out of its order, or nobody appended it"
+                    "{element} is out of order in {key}, or was never appended"
                 ));
             }
         }
         for element in expected {
-            violation(format!("{element} of {key} is lost"));
+            violation(format!("element {element} of {key} is lost"));
         }
     }
 }
 
-/// A listing has all that had ended before it began, and nothing that began after it had ended.
+/// Checks that a listing is ordered after every operation that completed before it started, and before every operation
+/// that started after it completed.
 fn real_time(history: &History, listings: &[Listing<'_>], found: &mut Vec<Violation>) {
     let operations = history.operations();
-    // Plain reads of single keys name no revision, and stand nowhere.
+    // Plain single-key reads report no revision, so they have no position in the order.
     let answered = operations
         .iter()
         .filter(|o| o.outcome == Outcome::Ok && !o.stale && o.rev > 0);
-    // Who looks at a revision stands behind what was written at it.
+    // A read at a revision is ordered after the write at that revision.
     let place = |revision: u64, looks: bool| 2 * revision + u64::from(looks);
     let mut spans: Vec<(u64, u64, u64, u64)> = answered
         .map(|o| (place(o.rev, !o.writes()), o.begun, o.ended, o.index))
@@ -162,7 +169,8 @@ fn real_time(history: &History, listings: &[Listing<'_>], found: &mut Vec<Violat
         Some((place(line.rev?, true), listing.begun, line.time, line.index))
     }));
     spans.sort_unstable();
-    // The latest beginning before this place, and whose it is; of what only operations did `replay` speaks.
+    // The latest start time before this position, and its line. `replay` reports the violations that involve no
+    // listing.
     let mut latest: Option<(u64, u64)> = None;
     let mut behind: Vec<(u64, u64)> = Vec::new();
     let mut at = 0;
@@ -175,8 +183,9 @@ fn real_time(history: &History, listings: &[Listing<'_>], found: &mut Vec<Violat
         if let Some((later, other)) = latest.filter(|(later, _)| ended < *later)
             && (lines.contains(&index) || lines.contains(&other))
         {
-            let why =
-                format!("it had ended before line {other} began ({later}), which stands before it");
+            let why = format!(
+                "the operation completed before line {other} started (at {later}), but is ordered after it"
+            );
             found.push(Violation::new(NAME, index, why));
         }
     }
@@ -208,12 +217,12 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_lost_and_nothing_is_back() {
+    fn final_state_has_no_lost_or_resurrected_keys() {
         assert_eq!(in_the_end(r#"[["a",2,7],["c",1,6]]"#), 0);
         assert_eq!(
             in_the_end(r#"[["a",2,7],["c",1,6],["d",1,9]]"#),
             0,
-            "it did happen"
+            "the indeterminate write took effect"
         );
         for bad in [
             r#"[["a",2,7]]"#,
@@ -228,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_have_all_their_elements() {
+    fn final_lists_contain_all_elements() {
         let end = |state: &str| {
             let made = Made::new()
                 .then(ok(5, r#"[["append","l",1],["append","m",1]]"#))
@@ -260,7 +269,8 @@ mod tests {
         }
     }
 
-    /// A listing of `/s/` at a revision, between writes at 5, 6 and 8; the last begins after it.
+    /// Counts the violations for a listing of `/s/` at a revision. Writes at revisions 5 and 6 precede the listing, and
+    /// a write at 8 follows it.
     fn listed(at: u64, items: &str) -> usize {
         let value = format!(r#"{{"prefix":"/s/","items":{items}}}"#);
         let made = Made::new()
@@ -278,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn listings_are_of_their_revision() {
+    fn listings_match_the_state_at_their_revision() {
         assert_eq!(listed(6, r#"[["/s/a",1,5],["/s/b",1,6]]"#), 0);
         assert_eq!(listed(7, r#"[["/s/a",1,5],["/s/b",1,6]]"#), 0);
         for (at, bad) in [

@@ -1,9 +1,9 @@
-//! Leases last: one that was granted or renewed is there until its time is over, unless somebody revokes it; and one that
-//! is gone stays gone.
+//! The lease checker: a granted or renewed lease exists until its TTL expires, unless it is revoked, and never
+//! reappears once it is gone.
 //!
-//! Lines `lease`: `{"lease": "7", "do": "grant", "ttl": 5}`, from `invoke` to `ok`. `do` is `grant`, `renew`, `revoke`
-//! or `look`; an answer has the `ttl` in seconds that begins with it, or `gone`. How long a lease may outlive its time isn't
-//! said: a new leader gives more to all.
+//! A call is a pair of `lease` lines, from `invoke` to `ok`: `{"lease": "7", "do": "grant", "ttl": 5}`. `do` is
+//! `grant`, `renew`, `revoke` or `look`. A response contains either the remaining `ttl` in seconds or `gone`. A lease
+//! may outlive its TTL by any amount, because a new leader extends all leases.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -15,15 +15,15 @@ const SECOND: f64 = 1e9;
 
 #[derive(Default)]
 struct Lease {
-    /// It was there: when the question began, its line, and until when it lasts at least.
+    /// The calls that found the lease: start time, line, and earliest permitted expiry.
     there: Vec<(u64, u64, u64)>,
-    /// It was gone: when the answer came, its line.
+    /// The calls that found the lease gone: completion time and line.
     gone: Vec<(u64, u64)>,
-    /// The time of the first attempt to revoke it.
+    /// The start time of the first revocation attempt.
     revoked: Option<u64>,
 }
 
-/// Checks the leases of a history.
+/// Checks all leases in a history.
 pub fn check(history: &History) -> Vec<Violation> {
     let mut open: HashMap<&Process, u64> = HashMap::new();
     let mut leases: BTreeMap<String, Lease> = BTreeMap::new();
@@ -56,7 +56,7 @@ impl Lease {
             return;
         }
         let ttl = line.value["ttl"].as_f64().unwrap_or(0.0);
-        // Who only looks keeps nothing alive.
+        // A read does not renew the lease.
         let lasts = if did == "look" { 0.0 } else { ttl * SECOND };
         self.there.push((begun, line.index, begun + lasts as u64));
     }
@@ -66,7 +66,7 @@ impl Lease {
             return;
         };
         if let Some((_, index, _)) = self.there.iter().find(|(begun, ..)| begun > gone) {
-            let why = format!("{name} is there, and was gone in line {by}");
+            let why = format!("lease {name} exists, but was gone in line {by}");
             found.push(Violation::new(NAME, *index, why));
         }
         if self.revoked.is_some_and(|revoked| revoked < *gone) {
@@ -76,7 +76,9 @@ impl Lease {
         let lasting = before.max_by_key(|(_, _, until)| until);
         if let Some((_, index, until)) = lasting.filter(|(_, _, until)| until > gone) {
             let left = (until - gone) as f64 / SECOND;
-            let why = format!("{name} is gone {left:.1} s before its time, as of line {index}");
+            let why = format!(
+                "lease {name} expired {left:.1} s before its time, given the TTL in line {index}"
+            );
             found.push(Violation::new(NAME, *by, why));
         }
     }
@@ -87,7 +89,7 @@ mod tests {
     use super::*;
     use crate::hand_made::Made;
 
-    /// Each: when it began, when it ended (in s), what it did, what was answered.
+    /// Returns the violations for a list of calls: start and end time in seconds, operation and response.
     fn found(calls: &[(u64, u64, &str, &str)]) -> Vec<String> {
         let mut made = Made::new();
         for (at, (_, _, did, answer)) in calls.iter().enumerate() {
@@ -108,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_lasts_and_ends() {
+    fn early_expiry_and_resurrection_are_detected() {
         let grant = (0, 1, "grant", r#""ttl":5"#);
         let renew = (3, 4, "renew", r#""ttl":5"#);
         let gone = |at: u64| (at - 1, at, "look", r#""gone":true"#);

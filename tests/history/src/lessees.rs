@@ -1,12 +1,13 @@
-//! The view of lessees: a lease lives at least its time after the last keepalive that was acknowledged, its keys go
-//! together, and what is gone is gone.
+//! Checks leases from the holder's point of view: a lease lives for at least its TTL after the last acknowledged
+//! keepalive, its keys are deleted atomically, and neither reappears.
 //!
-//! Lines `lessee`, from `invoke` to `ok`, `fail` (the lease isn't there) or `info`, with what is done in `do`: `grant`
-//! with the `ttl` in seconds, `attach` with the `keys` and the `value` that each is given at once, `keepalive`, `revoke`, and
-//! `look` with all the `keys` read at one moment and what was `seen` of each. No revision is looked at.
+//! A call is a pair of `lessee` lines, from `invoke` to `ok`, `fail` (lease not found) or `info`. `do` is the
+//! operation: `grant` with the `ttl` in seconds, `attach` with the `keys` and the `value` written to all of them
+//! atomically, `keepalive`, `revoke`, or `look` with the `keys` read atomically and the values `seen`. Revisions are
+//! ignored.
 //!
-//! Time is the client's here and the server's there: where the header's faults have clocks that go wrong by a tenth
-//! (`clock-rate`), a lease may end so much earlier.
+//! The history uses the client's clock, while expiry uses the server's. If the header lists the `clock-rate` fault,
+//! which skews clock rates by a tenth, a lease may expire that much earlier.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -18,12 +19,12 @@ use crate::history::{History, Line, Process, Type};
 const NAME: &str = "lessees";
 const SECOND_NS: u64 = 1_000_000_000;
 
-/// A call about a lease.
+/// An operation on a lease.
 #[derive(Debug)]
 struct Call<'h> {
     line: &'h Line,
     begun: u64,
-    /// Never, if nobody knows.
+    /// The completion time, or `u64::MAX` if the outcome is unknown.
     ended: u64,
 }
 
@@ -36,13 +37,13 @@ impl Call<'_> {
         self.line.kind == Type::Ok
     }
 
-    /// Whether it shows that the lease lived when it was answered.
+    /// Whether the call is a successful grant or keepalive, which proves that the lease was alive.
     fn renews(&self) -> bool {
         self.is_ok() && (self.does("grant") || self.does("keepalive"))
     }
 }
 
-/// Checks the leases of a history.
+/// Checks all leases and their attached keys in a history.
 pub fn check(history: &History) -> Vec<Violation> {
     let mut found = Vec::new();
     let header = history.of("header").next();
@@ -103,19 +104,19 @@ impl Lease<'_> {
         self.calls.iter().filter(move |call| call.does(what))
     }
 
-    /// The last call that gave it all of its time, if it certainly lives until after a moment.
+    /// Returns the last grant or keepalive, if it guarantees that the lease is alive after `moment`.
     fn lives_beyond(&self, moment: u64) -> Option<&Call<'_>> {
         let renewed = self.calls.iter().filter(|call| call.renews());
         let last = renewed.max_by_key(|call| call.begun);
         last.filter(|call| moment < call.begun + self.ttl)
     }
 
-    /// Whether somebody may have revoked it before a moment.
+    /// Whether a revocation started before `moment`.
     fn may_be_revoked(&self, moment: u64) -> bool {
         self.of("revoke").any(|revoke| revoke.begun < moment)
     }
 
-    /// All keys or none; and all while it certainly lives.
+    /// Checks that each read sees all keys or none, and all of them while the lease is guaranteed to be alive.
     fn looks(&self, found: &mut Vec<Violation>) {
         for look in self.of("look").filter(|look| look.is_ok()) {
             let mut violation = |why: String| {
@@ -127,7 +128,7 @@ impl Lease<'_> {
                 .map_or(&[][..], |seen| seen);
             let there = seen.iter().filter(|value| !value.is_null()).count();
             if there != 0 && there != seen.len() {
-                violation(format!("only {there} of {} keys are there", seen.len()));
+                violation(format!("only {there} of {} keys exist", seen.len()));
             }
             let attached = self.of("attach").find(|attach| attach.ended < look.begun);
             let revoked = self.may_be_revoked(look.ended);
@@ -136,21 +137,23 @@ impl Lease<'_> {
             };
             let value = &attached.line.value["value"];
             if let Some(other) = seen.iter().find(|seen| !seen.is_null() && *seen != value) {
-                violation(format!("a key is {other}, and was set to {value}"));
+                violation(format!(
+                    "a key has the value {other}, but was set to {value}"
+                ));
             }
             if let Some(renewed) = self.lives_beyond(look.ended)
                 && there == 0
             {
                 violation(format!(
-                    "its keys are gone, and line {} has renewed it until later",
+                    "its keys were deleted before the TTL from line {} expired",
                     renewed.line.index
                 ));
             }
         }
     }
 
-    /// Nobody who renews it is told that it isn't there, while it certainly lives. (Who revokes it may be told so, if an
-    /// earlier attempt did it.)
+    /// Checks that no keepalive fails with "not found" while the lease is guaranteed to be alive. A revocation may fail
+    /// that way if an earlier attempt succeeded.
     fn refusals(&self, found: &mut Vec<Violation>) {
         let refused = self.of("keepalive");
         for refused in refused.filter(|call| call.line.kind == Type::Fail) {
@@ -158,7 +161,7 @@ impl Lease<'_> {
                 && !self.may_be_revoked(refused.ended)
             {
                 let why = format!(
-                    "lease {}: it isn't there, and line {} has renewed it until later",
+                    "lease {}: not found before the TTL from line {} expired",
                     self.lease, renewed.line.index
                 );
                 found.push(Violation::new(NAME, refused.line.index, why));
@@ -166,7 +169,7 @@ impl Lease<'_> {
         }
     }
 
-    /// A sign that it is over, and a later one that it isn't.
+    /// Checks that the lease is never observed alive after it was observed to have ended.
     fn is_over(&self, found: &mut Vec<Violation>) {
         let mut over: Option<&Call<'_>> = None;
         let attached = self.of("attach").find(|attach| attach.is_ok());
@@ -177,7 +180,7 @@ impl Lease<'_> {
                     .is_some_and(|seen| seen.iter().all(Value::is_null))
                 && attached.is_some_and(|attached| attached.ended < call.begun);
             let revoked = call.is_ok() && call.does("revoke");
-            // Its keys go a moment before it does, and a moment after it can't be renewed any more.
+            // A lease first stops being renewable, then loses its keys, and is then removed.
             if (sees_nothing || revoked) && over.is_none_or(|over| call.ended < over.ended) {
                 over = Some(call);
             }
@@ -189,7 +192,7 @@ impl Lease<'_> {
         for call in &self.calls {
             let mut violation = |what: &str, over: &Call<'_>| {
                 let why = format!(
-                    "lease {}: {what}, and it was over in line {}",
+                    "lease {}: {what}, but the lease had ended in line {}",
                     self.lease, over.line.index
                 );
                 found.push(Violation::new(NAME, call.line.index, why));
@@ -197,17 +200,17 @@ impl Lease<'_> {
             if let Some(over) = over.filter(|over| over.ended < call.begun && call.is_ok()) {
                 let seen = call.line.value["seen"].as_array().into_iter().flatten();
                 if seen.into_iter().any(|value| !value.is_null()) {
-                    violation("its keys are there", over);
+                    violation("its keys exist", over);
                 }
                 if call.does("keepalive") || call.does("attach") || call.does("revoke") {
-                    violation("it is used", over);
+                    violation("an operation on it succeeded", over);
                 }
             }
             if let Some(refused) = refused.filter(|refused| refused.ended < call.begun)
                 && call.does("keepalive")
                 && call.is_ok()
             {
-                violation("it is renewed", refused);
+                violation("a keepalive succeeded", refused);
             }
         }
     }
@@ -220,8 +223,9 @@ mod tests {
 
     const KEYS: &str = r#""keys":["a","b"]"#;
 
-    /// `g`, `a`, `k`, `r`: grant, attach, keepalive, revoke; `l11`, `l00`, `l10`: a look, with what is there. In capitals:
-    /// refused; with `?`: of unknown outcome. `-`: so many seconds pass.
+    /// Builds a history from a compact notation. `g`, `a`, `k` and `r` are grant, attach, keepalive and revoke. `l11`,
+    /// `l00` and `l10` are reads, with a 1 for each existing key. Upper case marks a failure, `?` marks an unknown
+    /// outcome, and `-N` lets N seconds pass.
     fn history(calls: &str) -> History {
         let mut made = Made::new();
         let mut times = Vec::new();
@@ -263,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn leases_live_and_end() {
+    fn lease_and_key_lifetimes_are_checked() {
         for good in [
             "g a l11 -2 l11 -2 l00 K",
             "g a -2 k -2 l11 k -2 l11 r l00 K",
@@ -297,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn clocks_that_go_wrong_are_allowed_for() {
+    fn clock_rate_fault_permits_earlier_expiry() {
         let mut history = history("g a -2 l11 -1 l00");
         for line in &mut history.lines[6..] {
             line.time -= SECOND_NS / 5;

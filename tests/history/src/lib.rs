@@ -1,23 +1,23 @@
-//! Histories of what clients did and were told, and checkers that can say no.
+//! Client histories and the consistency checkers that verify them.
 //!
 //! ```text
-//!  clients ─▶ Recorder ─▶ history.jsonl ─▶ History ─┬─▶ replay   one order by revision explains every answer
-//!                                                   ├─▶ watched  watches told exactly what happened
-//!                                                   ├─▶ last     what was acknowledged is there in the end, and
-//!                                                   │            each listing is what there was at its revision
-//!                                                   ├─▶ present  plain reads saw nothing that was replaced
-//!                                                   ├─▶ logs     in each group's log revisions rise
-//!                                                   ├─▶ once     a request happened once
-//!                                                   ├─▶ locks    tokens rise, and are checked
-//!                                                   ├─▶ leases   they last, and who is gone stays gone
-//!                                                   ├─▶ lessees  so do their keys, all together
-//!                                                   ├─▶ bank     there is always as much money
-//!                                                   ├─▶ sets     listings have what was added
-//!                                                   ├─▶ counters nothing is missing or counted twice
-//!                                                   ├─▶ causal   no effect without its cause
-//!                                                   ├─▶ windows  linearizable without looking at revisions (WGL)
-//!                                                   ├─▶ elle     transactions, by another's checker (adya)
-//!                                                   └─▶ coverage the faults happened, and work went on
+//!  clients ─▶ Recorder ─▶ history.jsonl ─▶ History ─┬─▶ replay   the revision order explains every response
+//!                                                   ├─▶ watched  watches deliver exactly the committed changes
+//!                                                   ├─▶ last     acknowledged writes are in the final state, and
+//!                                                   │            each listing matches the state at its revision
+//!                                                   ├─▶ present  plain reads are never stale
+//!                                                   ├─▶ logs     revisions increase within each group's log
+//!                                                   ├─▶ once     a request is applied at most once
+//!                                                   ├─▶ locks    fencing tokens increase and are enforced
+//!                                                   ├─▶ leases   leases last for their TTL and never reappear
+//!                                                   ├─▶ lessees  attached keys do too, and vanish atomically
+//!                                                   ├─▶ bank     the total balance is constant
+//!                                                   ├─▶ sets     listings contain every added key
+//!                                                   ├─▶ counters no increment is lost or applied twice
+//!                                                   ├─▶ causal   no effect is visible without its cause
+//!                                                   ├─▶ windows  linearizability, ignoring revisions (WGL)
+//!                                                   ├─▶ elle     transactions, with a third-party checker (adya)
+//!                                                   └─▶ coverage faults were injected and clients made progress
 //! ```
 //!
 //! ```
@@ -29,10 +29,10 @@
 //! assert_eq!(found[0].why, "kill never happened");
 //! ```
 //!
-//! A history is written by the clients alone, as Jepsen's are, one line of JSON an event, so that others' tools can
-//! read it too. Nothing of the product is used here: a checker that shared its code would share its errors.
+//! As in Jepsen, only the clients record a history, with one JSON line per event, so third-party tools can read it too.
+//! This crate uses no product code, because a checker that shared the code would share its bugs.
 //!
-//! Each checker is shown to fail on histories that are wrong in its own way (the tests of each module).
+//! The tests of each module verify that its checker rejects the anomalies that it targets.
 
 pub mod bank;
 pub mod causal;
@@ -61,14 +61,14 @@ mod hand_made;
 pub use history::{History, Operation, Outcome};
 pub use record::Recorder;
 
-/// Something in a history that can't be.
+/// An anomaly in a history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// The checker that found it.
+    /// The name of the checker that found the anomaly.
     pub checker: &'static str,
-    /// The index of the line that can't be explained.
+    /// The index of the offending line.
     pub index: u64,
-    /// The reason.
+    /// A description of the anomaly.
     pub why: String,
 }
 
@@ -88,18 +88,18 @@ impl std::fmt::Display for Violation {
     }
 }
 
-/// The word of all checkers about a history.
+/// The combined result of all checkers for a history.
 #[derive(Debug, Default)]
 pub struct Checked {
-    /// Things that can't be; empty: nothing is wrong.
+    /// The anomalies found. Empty if the history is valid.
     pub violations: Vec<Violation>,
-    /// Answers that were held against the order.
+    /// The number of responses verified against the revision order.
     pub answers: usize,
-    /// Writes of unknown outcome that did happen, as somebody saw.
+    /// The number of indeterminate writes that were observed to take effect.
     pub placed: usize,
 }
 
-/// Asks all checkers.
+/// Runs all checkers on a history.
 pub fn check(history: &History) -> Checked {
     let replayed = replay::check(history);
     let mut found = replayed.violations;

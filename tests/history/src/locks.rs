@@ -1,9 +1,10 @@
-//! Locks with fencing tokens: whoever gets a lock later has the higher token, no two have the same, and where tokens
-//! are checked nobody gets through with one that is older than one that did.
+//! The fencing token checker: a later lock holder has a higher token, tokens are unique, and a guarded operation never
+//! succeeds with a token older than one already accepted.
 //!
-//! Lines `lock`: `{"lock": "l", "token": 17}`, from `invoke` (without a token) to `ok`. Lines `guarded`, the same with
-//! a token that was presented: `ok` if it was let through, `fail` if not. That a holder's lease is over while it doesn't
-//! know can't be forbidden (it may be stopped); that it does harm can.
+//! An acquisition is a pair of `lock` lines, from `invoke` (without a token) to `ok`: `{"lock": "l", "token": 17}`.
+//! `guarded` lines have the same form with the presented token, and end in `ok` if it was accepted or `fail` if it was
+//! rejected. A paused holder can always lose its lease without noticing, so the checker only requires that such a
+//! holder does no harm.
 
 use std::collections::HashMap;
 
@@ -12,7 +13,7 @@ use crate::history::{History, Line, Process, Type};
 
 const NAME: &str = "locks";
 
-/// A call that was answered well.
+/// A successful acquisition or guarded operation.
 struct Call<'h> {
     line: &'h Line,
     begun: u64,
@@ -20,12 +21,12 @@ struct Call<'h> {
     token: u64,
 }
 
-/// Checks the locks of a history.
+/// Checks all locks in a history.
 pub fn check(history: &History) -> Vec<Violation> {
     let mut found = Vec::new();
     rises("a lock", &calls(history, "lock"), true, &mut found);
     rises(
-        "a guarded step",
+        "a guarded operation",
         &calls(history, "guarded"),
         false,
         &mut found,
@@ -51,7 +52,8 @@ fn calls<'h>(history: &'h History, f: &'h str) -> Vec<Call<'h>> {
     calls
 }
 
-/// A holder that began after another had ended has a token that isn't lower, or is higher.
+/// Checks that a call that starts after another completed has a token at least as high. If `strictly` is set, the token
+/// must be higher and unique.
 fn rises(what: &str, calls: &[Call<'_>], strictly: bool, found: &mut Vec<Violation>) {
     let mut locks: HashMap<&str, Vec<&Call<'_>>> = HashMap::new();
     for call in calls {
@@ -62,7 +64,7 @@ fn rises(what: &str, calls: &[Call<'_>], strictly: bool, found: &mut Vec<Violati
         ended.sort_by_key(|call| call.line.time);
         calls.sort_by_key(|call| call.begun);
         let mut ended = ended.into_iter().peekable();
-        // The highest token of those that had ended.
+        // The completed call with the highest token.
         let mut highest: Option<&Call<'_>> = None;
         let mut holders: HashMap<u64, u64> = HashMap::new();
         for call in calls {
@@ -78,13 +80,13 @@ fn rises(what: &str, calls: &[Call<'_>], strictly: bool, found: &mut Vec<Violati
             {
                 let line = highest.line.index;
                 violation(format!(
-                    "{what} of {lock} with token {} after {} in line {line}",
+                    "{what} on {lock} has token {} after token {} in line {line}",
                     call.token, highest.token
                 ));
             }
             if strictly && let Some(other) = holders.insert(call.token, call.line.index) {
                 violation(format!(
-                    "token {} of {lock} was given in line {other} too",
+                    "token {} of {lock} was also issued in line {other}",
                     call.token
                 ));
             }
@@ -97,7 +99,8 @@ mod tests {
     use super::*;
     use crate::hand_made::Made;
 
-    /// `l7` takes the lock with token 7, `g7` does something with it, `G7` is refused.
+    /// Counts the violations in a list of calls. `l7` acquires the lock with token 7, `g7` is a guarded operation with
+    /// that token, and `G7` is a rejected one.
     fn found(calls: &[&str]) -> usize {
         let made = calls
             .iter()
@@ -115,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_rise() {
+    fn tokens_must_increase() {
         assert_eq!(found(&["l5", "g5", "g5", "l8", "g8", "G5", "l9"]), 0);
         for bad in [
             &["l5", "l4"][..],
@@ -128,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_token_at_the_same_time() {
+    fn concurrent_holders_cannot_share_a_token() {
         let value = r#"{"lock":"x","token":3}"#;
         let made = Made::new()
             .say(Type::Invoke, "a", "lock", value)

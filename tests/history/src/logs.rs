@@ -1,5 +1,5 @@
-//! Each group has one log, in which revisions rise: answers that name their place in it (`at`) don't contradict each
-//! other. And a key has one group for each epoch of the cluster map.
+//! The log position checker. Each group has one log in which revisions increase, so the positions that responses report
+//! (`at`) must be mutually consistent. A key also belongs to exactly one group in each epoch of the cluster map.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -8,25 +8,25 @@ use crate::history::{History, Operation, Outcome, Position};
 
 const NAME: &str = "logs";
 
-/// An answer with its place.
+/// A response with its log position.
 struct Answer<'h> {
     at: Position,
     operation: &'h Operation,
 }
 
 impl Answer<'_> {
-    /// Its own, or that of which nothing is missing in what was read.
+    /// Returns the revision of the response, or the revision up to which the read is complete.
     fn revision(&self) -> u64 {
         self.operation.rev.max(self.operation.at_least)
     }
 
-    /// Whether the entry is its own; else it is the last that was seen.
+    /// Whether the log entry belongs to this operation. Otherwise it is the last entry visible to the read.
     fn is_entry(&self) -> bool {
         self.operation.rev > 0
     }
 }
 
-/// Checks the places that answers name.
+/// Checks the log positions that responses report.
 pub fn check(history: &History) -> Vec<Violation> {
     let operations = history.operations();
     let mut logs: BTreeMap<u32, Vec<Answer<'_>>> = BTreeMap::new();
@@ -42,7 +42,7 @@ pub fn check(history: &History) -> Vec<Violation> {
             let (group, line) = *owner.or_insert((at.group, operation.index));
             if group != at.group {
                 let why = format!(
-                    "{} is in group {}, and in group {group} by line {line}, at epoch {}",
+                    "{} is in group {}, but line {line} has it in group {group}, both at epoch {}",
                     step.key(),
                     at.group,
                     at.epoch
@@ -52,14 +52,14 @@ pub fn check(history: &History) -> Vec<Violation> {
         }
     }
     for log in logs.values_mut() {
-        // What was read at an entry has seen it.
+        // A read at an entry is ordered after the writes in that entry.
         log.sort_by_key(|answer| (answer.at.index, !answer.is_entry(), answer.revision()));
         one(log, &mut found);
     }
     found
 }
 
-/// Checks a log.
+/// Checks the responses of one group, sorted by log position.
 fn one(log: &[Answer<'_>], found: &mut Vec<Violation>) {
     let mut newest: Option<&Answer<'_>> = None;
     for pair in log.windows(2) {
@@ -67,7 +67,7 @@ fn one(log: &[Answer<'_>], found: &mut Vec<Violation>) {
         let same = before.at.index == after.at.index;
         if after.at.term < before.at.term || (same && after.at.term != before.at.term) {
             let why = format!(
-                "entry {} of group {} is of term {}, and entry {} of term {} by line {}",
+                "entry {} of group {} has term {}, but entry {} has term {} in line {}",
                 after.at.index,
                 after.at.group,
                 after.at.term,
@@ -83,7 +83,7 @@ fn one(log: &[Answer<'_>], found: &mut Vec<Violation>) {
             let (low, high) = (answer.revision(), before.revision());
             if low < high || (answer.is_entry() && low == high) {
                 let why = format!(
-                    "revision {low} at entry {} of group {} follows {high} at entry {} of line {}",
+                    "revision {low} at entry {} of group {} follows revision {high} at entry {} in line {}",
                     answer.at.index, answer.at.group, before.at.index, before.operation.index
                 );
                 found.push(Violation::new(NAME, answer.operation.index, why));
@@ -113,13 +113,13 @@ mod tests {
     }
 
     #[test]
-    fn revisions_rise_in_a_log() {
+    fn increasing_revisions_in_a_log_pass() {
         let good = vec![
             write(5, "a").at([1, 1, 2, 10]),
             write(6, "b").at([1, 1, 2, 10]),
             read(6).at([1, 1, 2, 10]),
             write(9, "a").at([1, 1, 3, 12]),
-            // Another group is another log.
+            // Each group has its own log.
             write(7, "x").at([2, 1, 1, 99]),
             write(8, "y"),
         ];
@@ -127,14 +127,17 @@ mod tests {
     }
 
     #[test]
-    fn impossible_places_in_a_log_are_found() {
+    fn inconsistent_log_positions_are_detected() {
         let first = || write(5, "a").at([1, 1, 2, 10]);
         let cases = [
-            ("a lower revision later", write(4, "b").at([1, 1, 2, 11])),
-            ("a revision twice", write(5, "b").at([1, 1, 2, 11])),
-            ("an entry of two terms", write(6, "b").at([1, 1, 3, 10])),
-            ("a term that falls", write(6, "b").at([1, 1, 1, 11])),
-            ("a read below what it has seen", read(4).at([1, 1, 2, 10])),
+            ("a decreasing revision", write(4, "b").at([1, 1, 2, 11])),
+            ("a duplicate revision", write(5, "b").at([1, 1, 2, 11])),
+            ("an entry with two terms", write(6, "b").at([1, 1, 3, 10])),
+            ("a decreasing term", write(6, "b").at([1, 1, 1, 11])),
+            (
+                "a read older than its log position",
+                read(4).at([1, 1, 2, 10]),
+            ),
             ("a key in two groups", write(6, "a").at([2, 1, 2, 10])),
         ];
         for (what, piece) in cases {

@@ -1,5 +1,5 @@
-//! `caucus-check FILE...`: checks histories that were kept. Ends with 0 if nothing is wrong, 1 if something is, 2 if a
-//! file is no history.
+//! `caucus-check FILE...` checks saved histories. The exit code is 0 if all are valid, 1 on a violation, and 2 if a
+//! file cannot be read or parsed.
 
 use std::process::ExitCode;
 
@@ -30,7 +30,7 @@ fn one(file: &str) -> u8 {
     };
     let checked = check(&history);
     println!(
-        "{file}: {} lines, {} answers checked, {} writes of unknown outcome that happened, {} violations",
+        "{file}: {} lines, {} responses checked, {} indeterminate writes took effect, {} violations",
         history.lines.len(),
         checked.answers,
         checked.placed,

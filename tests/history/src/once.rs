@@ -1,4 +1,4 @@
-//! A request that has a name happens once, however often it was sent.
+//! The idempotency checker: a request with an idempotency key is applied at most once, however often it is sent.
 
 use std::collections::HashMap;
 
@@ -7,7 +7,7 @@ use crate::history::{History, Outcome, Step};
 
 const NAME: &str = "once";
 
-/// Checks the names of a history.
+/// Checks that no write in a history was applied twice.
 pub fn check(history: &History) -> Vec<Violation> {
     let mut found = Vec::new();
     let mut named: HashMap<&str, (u64, u64)> = HashMap::new();
@@ -24,13 +24,13 @@ pub fn check(history: &History) -> Vec<Violation> {
             .or_insert((operation.rev, operation.index));
         if at != operation.rev {
             let why = format!(
-                "{name} happened at {at} (line {first}) and at {}",
+                "request {name} was applied at revision {at} (line {first}) and again at revision {}",
                 operation.rev
             );
             found.push(Violation::new(NAME, operation.index, why));
         }
     }
-    // A value was written once, so all who saw it saw it as of the same revision.
+    // Each value is written once, so all reads of it must report the same modification revision.
     let mut seen: HashMap<(&str, String), (u64, u64)> = HashMap::new();
     for operation in operations.iter().filter(|o| o.outcome == Outcome::Ok) {
         for (step, at) in operation.steps.iter().zip(&operation.mods) {
@@ -43,7 +43,9 @@ pub fn check(history: &History) -> Vec<Violation> {
             let entry = seen.entry((key, value.to_string()));
             let (before, first) = *entry.or_insert((*at, operation.index));
             if before != *at {
-                let why = format!("{value} of {key} is of {at}, and of {before} in line {first}");
+                let why = format!(
+                    "value {value} of {key} has revision {at}, but revision {before} in line {first}"
+                );
                 found.push(Violation::new(NAME, operation.index, why));
             }
         }
@@ -57,7 +59,7 @@ mod tests {
     use crate::hand_made::{Made, ok, unknown};
 
     #[test]
-    fn a_name_happens_once() {
+    fn duplicate_execution_is_detected() {
         let write = r#"[["w","a",1]]"#;
         let good = Made::new()
             .then(unknown(write).idem("x"))
@@ -69,7 +71,7 @@ mod tests {
             .then(ok(5, write).idem("x"))
             .then(ok(6, write).idem("x"));
         assert_eq!(check(&twice.history()).len(), 1);
-        // Its first time was never answered, and somebody saw it.
+        // The first attempt got no response, but a read observed its effect.
         let again = Made::new()
             .then(unknown(write).idem("x"))
             .then(ok(4, r#"[["r","a",1]]"#).mods(&[3]))

@@ -1,20 +1,20 @@
-//! The one order that a history has.
+//! The total order of the writes in a history.
 
 use std::collections::{BTreeMap, HashSet};
 
 use serde_json::Value;
 
-/// All that happened, in order.
+/// The changes in a history, ordered by revision.
 #[derive(Debug, Default)]
 pub struct Order {
-    /// The writes of each revision: each key with its value, `None` for one that was removed.
+    /// The writes at each revision: each key with its value, or `None` for a deletion.
     pub writes: BTreeMap<u64, BTreeMap<String, Option<Value>>>,
-    /// Keys that somebody saw gone as of a revision, and nobody knows since when.
+    /// The keys observed missing at a revision, whose deletion revision is unknown.
     pub gone: Vec<(String, u64)>,
-    /// Keys that may be gone in the end, and nobody knows.
+    /// The keys that an indeterminate deletion may have removed from the final state.
     pub may_be_gone: HashSet<String>,
     /// The elements of each list, with the revisions at which they were appended.
     pub lists: BTreeMap<String, Vec<(String, u64)>>,
-    /// Elements that may be in a list: nobody knows whether they were appended.
+    /// The list elements whose append has an unknown outcome.
     pub perhaps: HashSet<(String, String)>,
 }

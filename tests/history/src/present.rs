@@ -1,8 +1,8 @@
-//! Reads of single keys that name no revision of their own, but one that they are not older than: what they saw was still
-//! so at that revision, and at each that anybody had been told when they began.
+//! The staleness checker for single-key reads that report only a lower bound on their revision. The value read must
+//! still be current at that bound, and at the highest revision that any client had received when the read started.
 //!
-//! A key by itself says less: a value may be the newest of its key and be read too late, when another key shows that
-//! what replaced it had happened.
+//! Per-key linearizability is weaker: a read can be valid for its own key although a response for another key proves
+//! that the value had already been overwritten.
 
 use std::collections::HashMap;
 
@@ -12,7 +12,7 @@ use crate::order::Order;
 
 const NAME: &str = "present";
 
-/// Checks plain reads against what happened.
+/// Checks plain reads against the order of writes.
 pub fn check(history: &History, order: &Order) -> Vec<Violation> {
     let operations = history.operations();
     let plain = |operation: &&Operation| {
@@ -34,7 +34,8 @@ pub fn check(history: &History, order: &Order) -> Vec<Violation> {
             let next = changes.partition_point(|change| change <= seen_at);
             if let Some(replaced) = changes.get(next).filter(|next| **next <= known) {
                 let why = format!(
-                    "{key} was read as of {seen_at}, when {known} was known; it was replaced at {replaced}"
+                    "the read of {key} returned revision {seen_at} when revision {known} was already \
+                     visible, but the key was overwritten at revision {replaced}"
                 );
                 found.push(Violation::new(NAME, operation.index, why));
             }
@@ -43,7 +44,7 @@ pub fn check(history: &History, order: &Order) -> Vec<Violation> {
     found
 }
 
-/// The revisions at which each key changed.
+/// Returns the revisions at which each key changed.
 fn changes(order: &Order) -> HashMap<&str, Vec<u64>> {
     let mut changes: HashMap<&str, Vec<u64>> = HashMap::new();
     for (revision, written) in &order.writes {
@@ -54,7 +55,7 @@ fn changes(order: &Order) -> HashMap<&str, Vec<u64>> {
     changes
 }
 
-/// The highest revision that anybody had been told, over time.
+/// The highest revision that any client had received, as a function of time.
 struct Told(Vec<(u64, u64)>);
 
 impl Told {
@@ -99,30 +100,39 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_read_sees_no_replaced_value() {
+    fn stale_plain_reads_are_detected() {
         let late = ok(7, r#"[["w","a",2]]"#);
         let other = ok(8, r#"[["w","b",1]]"#);
         assert_eq!(violations(begin().then(read("1", 5, 5))), 0);
-        // The write is under way: either is right.
+        // The write is concurrent, so either value is valid.
         for seen in [read("1", 5, 6), read("2", 7, 7)] {
             assert_eq!(violations(begin().beside(vec![late.clone(), seen])), 0);
         }
         let beside = begin().beside(vec![late.clone(), read("1", 5, 7)]);
-        assert_eq!(violations(beside), 1, "it names what it hasn't seen");
-        // By itself the key is linearizable: the write ends after the read. But somebody was told of a later one.
+        assert_eq!(
+            violations(beside),
+            1,
+            "the read reports a revision whose write it missed"
+        );
+        // The key alone is linearizable, because the write completes after the read. However, a later write was
+        // acknowledged before the read started.
         let mut overtaken = begin().open(late);
         overtaken = overtaken.then(other).then(read("1", 5, 5)).close();
-        assert_eq!(violations(overtaken), 1, "another key shows that it's late");
+        assert_eq!(
+            violations(overtaken),
+            1,
+            "another key proves that the read is stale"
+        );
     }
 
     #[test]
-    fn nothing_is_known_before_the_first_answer() {
+    fn no_revision_is_known_before_the_first_response() {
         let told = Told::new(begin().history().operations());
         assert_eq!((told.before(0), told.before(1_000)), (0, 5));
     }
 
     #[test]
-    fn a_removed_key_is_gone() {
+    fn read_of_a_deleted_value_is_detected() {
         let removed = begin().then(ok(6, r#"[["d","a"]]"#));
         assert_eq!(violations(removed.clone().then(read("1", 5, 5))), 1);
         assert_eq!(violations(removed.then(read("null", 0, 5))), 0);

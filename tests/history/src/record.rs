@@ -1,10 +1,10 @@
-//! Writing a history down while it happens.
+//! Records a history during a run.
 //!
-//! [`Recorder`] is what all who take part in a run share, and [`ClientLog`] what one client writes of its transactions. How
-//! a request is sent, and how its answer is read, is the client's own.
+//! All participants in a run share one [`Recorder`], and each client records its transactions through its own
+//! [`ClientLog`]. The client is responsible for sending requests and parsing responses.
 #![allow(
     clippy::disallowed_methods,
-    reason = "a history's time is the real one: it is held against what was answered"
+    reason = "a history records real time, against which responses are checked"
 )]
 
 use std::collections::BTreeMap;
@@ -16,10 +16,11 @@ use serde_json::Value;
 
 use crate::history::{History, Line, Position, Process, Type};
 
-/// Nanoseconds since some beginning. Of simulated hosts, which take turns, the next may be behind the last.
+/// A clock that returns nanoseconds since an arbitrary origin. Readings may decrease in the simulator, where hosts run
+/// in turns.
 pub type Clock = Box<dyn Fn() -> u64 + Send + Sync>;
 
-/// Takes lines from all clients; one clock and one count for all of them.
+/// Collects the lines of all clients, with a single clock and a single sequence of indexes.
 pub struct Recorder {
     clock: Clock,
     lines: Mutex<Vec<Line>>,
@@ -35,7 +36,7 @@ impl Default for Recorder {
 }
 
 impl Recorder {
-    /// Nothing has happened yet.
+    /// Creates an empty recorder that uses the system's monotonic clock.
     pub fn new() -> Recorder {
         let begun = Instant::now();
         Recorder::with_clock(Box::new(move || {
@@ -43,7 +44,7 @@ impl Recorder {
         }))
     }
 
-    /// As [`new`](Self::new), by another clock.
+    /// Like [`new`](Self::new), but with a custom clock.
     pub fn with_clock(clock: Clock) -> Recorder {
         Recorder {
             clock,
@@ -54,39 +55,39 @@ impl Recorder {
         }
     }
 
-    /// Whether the clients' time is over.
+    /// Whether the clients should stop.
     pub fn is_over(&self) -> bool {
         self.over.load(Ordering::Acquire)
     }
 
-    /// The clients' time is over.
+    /// Signals the clients to stop.
     pub fn end(&self) {
         self.over.store(true, Ordering::Release);
     }
 
-    /// A client's number that nobody has had: after an unknown outcome it goes on under another.
+    /// Allocates a new process number. A client needs a new one after each unknown outcome.
     pub fn process(&self) -> u64 {
         self.processes.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// A value that was never used.
+    /// Returns a value that has not been used before.
     pub fn value(&self) -> u64 {
         self.values.fetch_add(1, Ordering::Relaxed)
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Line>> {
-        self.lines.lock().expect("no panic under this lock")
+        self.lines.lock().expect("the mutex is not poisoned")
     }
 
-    /// A name for a request, so that it can be sent again. Reads need none; and some writes have none, and so an outcome
-    /// that nobody knows when an answer is lost.
+    /// Returns an idempotency key that makes a request safe to retry. Reads need none. Some writes deliberately get
+    /// none, so that a lost response leaves their outcome unknown.
     pub fn name(&self, steps: &[Value]) -> Option<String> {
         let number = self.value();
         let named = !number.is_multiple_of(3) && steps.iter().any(|step| step[0] != "r");
         named.then(|| format!("op-{number}"))
     }
 
-    /// Writes a line; its index and time are filled in here, where the order is known.
+    /// Records a line. Its index and time are assigned under the lock, which determines the order.
     pub fn write(&self, mut line: Line) {
         let mut lines = self.lock();
         line.index = lines.len() as u64;
@@ -94,28 +95,28 @@ impl Recorder {
         lines.push(line);
     }
 
-    /// Writes a line of something else than a client's transaction.
+    /// Records a line that is not a client transaction.
     pub fn say(&self, kind: Type, by: &str, f: &str, value: Value) {
         self.say_at(kind, by, f, value, None);
     }
 
-    /// [`say`](Self::say), of an answer that has a revision.
+    /// Like [`say`](Self::say), for a response that has a revision.
     pub fn say_at(&self, kind: Type, by: &str, f: &str, value: Value, rev: Option<u64>) {
         let line = line(kind, Process::Other(by.to_owned()), f, value);
         self.write(Line { rev, ..line });
     }
 
-    /// The number of lines of a kind about something.
+    /// Returns the number of lines with the given operation name and type.
     pub fn count(&self, f: &str, kind: Type) -> usize {
         let lines = self.lock();
         let counted = lines.iter().filter(|line| line.kind == kind && line.f == f);
         counted.count()
     }
 
-    /// All that has been written so far.
+    /// Returns the history recorded so far.
     pub fn history(&self) -> History {
         let mut lines = self.lock().clone();
-        // Simulated hosts take turns, each through the same stretch of time.
+        // Simulated hosts run through the same time interval in turns, so lines can be recorded out of order.
         lines.sort_by_key(|line| line.time);
         for (index, line) in lines.iter_mut().enumerate() {
             line.index = index as u64;
@@ -124,7 +125,7 @@ impl Recorder {
     }
 }
 
-/// A line to fill in.
+/// Returns a line whose remaining fields are unset.
 pub fn line(kind: Type, process: Process, f: &str, value: Value) -> Line {
     Line {
         index: 0,
@@ -145,18 +146,18 @@ pub fn line(kind: Type, process: Process, f: &str, value: Value) -> Line {
     }
 }
 
-/// The end of a transaction.
+/// The result of a transaction.
 pub enum Ended<A = Answered> {
-    /// It was answered.
+    /// The transaction succeeded with this response.
     Answer(A),
-    /// It certainly has not happened, and why.
+    /// The transaction definitely did not take effect, for this reason.
     NotApplied(String),
-    /// Nobody knows whether it has happened, and why.
+    /// The outcome is unknown, for this reason.
     Unknown(String),
 }
 
 impl<A> Ended<A> {
-    /// The same with the answer read.
+    /// Converts the response, leaving errors unchanged.
     pub fn map<B>(self, read: impl FnOnce(A) -> B) -> Ended<B> {
         match self {
             Ended::Answer(answer) => Ended::Answer(read(answer)),
@@ -166,30 +167,30 @@ impl<A> Ended<A> {
     }
 }
 
-/// The answer to a transaction.
+/// The response to a transaction.
 #[derive(Default)]
 pub struct Answered {
-    /// Its revision.
+    /// The revision of the response.
     pub revision: Option<u64>,
-    /// Its place in the log of its group.
+    /// The position of the response in its group's log.
     pub at: Option<Position>,
-    /// Whether all compares held; if not, no step was executed.
+    /// Whether all compares succeeded. Otherwise no step was executed.
     pub held: Option<bool>,
-    /// The steps, with what they read.
+    /// The steps, including the values read.
     pub steps: Vec<Value>,
-    /// The revisions at which each step's finding was written; 0: it read nothing.
+    /// The modification revision of the value that each step read, or 0 if the step read nothing.
     pub mods: Vec<u64>,
 }
 
-/// The book of a client about its transactions, and its knowledge from them.
+/// Records one client's transactions and tracks the values that the client has observed.
 pub struct ClientLog {
     process: u64,
-    // Hash maps take from the random source, and a simulated run has to be the same again.
+    // A `BTreeMap`, because hash maps consume randomness and simulated runs must be reproducible.
     seen: BTreeMap<String, Value>,
 }
 
 impl ClientLog {
-    /// Of a client that nobody has heard of.
+    /// Creates the log of a new client.
     pub fn new(recorder: &Recorder) -> ClientLog {
         ClientLog {
             process: recorder.process(),
@@ -197,17 +198,17 @@ impl ClientLog {
         }
     }
 
-    /// The number under which the client goes now.
+    /// Returns the client's current process number.
     pub fn process(&self) -> u64 {
         self.process
     }
 
-    /// The last value of a register that was read or written; null if that isn't known.
+    /// Returns the last value read from or written to a register, or null if it is unknown.
     pub fn seen(&self, key: &str) -> Value {
         self.seen.get(key).cloned().unwrap_or(Value::Null)
     }
 
-    /// Writes down what the client is about to do. `name`: under which the request may be sent again.
+    /// Records an invocation. `name` is the idempotency key under which the request may be retried.
     pub fn begin(
         &self,
         recorder: &Recorder,
@@ -225,7 +226,7 @@ impl ClientLog {
         begin
     }
 
-    /// Writes down what came of it; that line if it was answered.
+    /// Records a completion, and returns its line if the transaction succeeded.
     pub fn end(&mut self, recorder: &Recorder, begin: Line, ended: Ended) -> Option<Line> {
         let (kind, why) = match ended {
             Ended::Answer(answer) => {
@@ -258,7 +259,7 @@ impl ClientLog {
 
     fn learn(&mut self, begin: &Line, answer: &Answered) {
         if answer.held == Some(false) {
-            // Somebody has changed it: it is read next time.
+            // Another client changed the key, so the next operation must read it again.
             if let Some((key, _)) = begin.compares.first() {
                 self.seen.remove(key);
             }
@@ -272,10 +273,11 @@ impl ClientLog {
     }
 }
 
-/// The elements of a list that is written with a comma behind each.
+/// Parses a list in which a comma terminates each element.
 pub fn elements(text: &str) -> Value {
     let elements = text.split_terminator(',');
-    let elements = elements.map(|element| element.parse::<u64>().expect("an element"));
+    let elements =
+        elements.map(|element| element.parse::<u64>().expect("a list element is a number"));
     Value::from(elements.collect::<Vec<u64>>())
 }
 
@@ -285,9 +287,9 @@ mod tests {
 
     use super::*;
 
-    /// One host runs up to 30, then another one from 20 on: what was kept of that can be read again.
+    /// One host runs until time 30, then another starts at time 20. The saved history must still parse.
     #[test]
-    fn lines_are_in_the_order_of_their_times() {
+    fn lines_are_sorted_by_time() {
         let times = [10, 30, 20, 30];
         let next = AtomicU64::new(0);
         let clock = move || times[next.fetch_add(1, Ordering::Relaxed) as usize];

@@ -1,9 +1,9 @@
-//! One order by revision explains every answer, and agrees with real time: strict serializability, in O(n log n),
-//! because every answer names its revision.
+//! The strict serializability checker: the revision order must explain every response and respect real time. It runs in
+//! O(n log n), because every response reports its revision.
 //!
-//! A write happens at its revision. What only reads sees all that has happened up to its own. A write whose outcome
-//! nobody knows is placed where somebody saw what it wrote; of one that nobody saw see `unseen`.
-//! Values of a key are never written twice, so a value tells who wrote it.
+//! A write takes effect at its revision, and a read-only transaction sees all writes up to its revision. An
+//! indeterminate write is placed at the revision at which its value was observed; `unseen` handles those that were
+//! never observed. No value is written to a key twice, so a value identifies its writer.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -16,16 +16,16 @@ use crate::unseen::{self, Unseen};
 
 const NAME: &str = "replay";
 
-/// The findings.
+/// The result of a replay.
 #[derive(Debug, Default)]
 pub struct Replayed {
-    /// Things that can't be.
+    /// The anomalies found.
     pub violations: Vec<Violation>,
-    /// All that happened.
+    /// The reconstructed order of writes.
     pub order: Order,
-    /// Writes of unknown outcome that did happen, as somebody saw.
+    /// The number of indeterminate writes that were observed to take effect.
     pub placed: usize,
-    /// Answers that were held against the order.
+    /// The number of responses verified against the order.
     pub checked: usize,
 }
 
@@ -47,7 +47,7 @@ pub fn check(history: &History) -> Replayed {
     replay.found
 }
 
-/// The writer of each value of a key: values are unique, so one operation.
+/// The index of the operation that wrote each value of a key. Values are unique, so there is only one.
 type Writers<'h> = HashMap<(&'h str, String), usize>;
 
 fn writers(operations: &[Operation]) -> Writers<'_> {
@@ -65,7 +65,7 @@ fn writers(operations: &[Operation]) -> Writers<'_> {
 struct Replay<'h> {
     operations: &'h [Operation],
     writers: Writers<'h>,
-    /// At which revision each write happened.
+    /// The revision at which each write took effect.
     at: HashMap<usize, u64>,
     unseen: Unseen<'h>,
     found: Replayed,
@@ -76,7 +76,7 @@ impl Replay<'_> {
         self.found.violations.push(Violation::new(NAME, index, why));
     }
 
-    /// Finds out at which revision each write happened.
+    /// Determines the revision at which each write took effect.
     fn place(&mut self, history: &History) {
         for (at, operation) in self.operations.iter().enumerate() {
             if operation.outcome == Outcome::Ok && operation.writes() {
@@ -115,8 +115,8 @@ impl Replay<'_> {
         }
     }
 
-    /// A removal that a watch told and nobody was answered is one of those whose outcome isn't known: the first that
-    /// there is, as time says least about it.
+    /// Attributes each unacknowledged deletion that a watch delivered to an indeterminate operation. The earliest
+    /// candidate is chosen, because real time constrains it least.
     fn place_removals(&mut self, history: &History) {
         let mut taken: HashSet<u64> = self.at.values().copied().collect();
         for (_, revision, key) in unseen::told(history) {
@@ -134,34 +134,36 @@ impl Replay<'_> {
         }
     }
 
-    /// Somebody saw a value that was written at a revision.
+    /// Handles an observation that a value was written at a revision.
     fn saw(&mut self, index: u64, key: &str, value: &Value, revision: u64) {
         let Some(&writer) = self.writers.get(&(key, value.to_string())) else {
-            return self.violation(index, format!("nobody wrote {value} to {key}"));
+            return self.violation(index, format!("no operation wrote {value} to {key}"));
         };
         let operation = &self.operations[writer];
         match (operation.outcome, self.at.get(&writer)) {
             (Outcome::Fail, _) => {
                 let why = format!(
-                    "{value} of {key} is of line {}, which failed",
+                    "value {value} of {key} comes from line {}, which failed",
                     operation.index
                 );
                 self.violation(index, why);
             }
-            // What is null was written by the transaction that reads it.
+            // Revision 0 means that the transaction read its own write.
             (_, Some(_)) if revision == 0 => {}
             (_, Some(&at)) if at != revision => {
-                let why = format!("{value} of {key} was written at {at} and seen as of {revision}");
+                let why = format!(
+                    "value {value} of {key} was written at revision {at}, but observed with revision {revision}"
+                );
                 self.violation(index, why);
             }
             (Outcome::Unknown, None) if revision > 0 => {
                 self.at.insert(writer, revision);
                 self.found.placed += 1;
             }
-            // It was answered that its compares didn't hold, or that it read only.
+            // The response said that the compares failed or that the transaction was read-only.
             (Outcome::Ok, None) => {
                 let why = format!(
-                    "{value} of {key} was never written: line {}",
+                    "value {value} of {key} was never written, according to line {}",
                     operation.index
                 );
                 self.violation(index, why);
@@ -202,7 +204,7 @@ impl Replay<'_> {
         self.perhaps();
     }
 
-    /// Notes the values that were perhaps appended.
+    /// Records the elements whose append has an unknown outcome.
     fn perhaps(&mut self) {
         for (at, operation) in self.operations.iter().enumerate() {
             if operation.outcome != Outcome::Unknown || self.at.contains_key(&at) {
@@ -217,9 +219,9 @@ impl Replay<'_> {
         }
     }
 
-    /// Nobody stands before an operation that had ended before he began.
+    /// Checks that no operation is ordered before one that completed before it started.
     fn real_time(&mut self, turns: &[(u64, bool, u64, usize)]) {
-        // The latest beginning of those before, and whose it is.
+        // The latest start time among the preceding operations, and its line.
         let mut latest: Option<(u64, u64)> = None;
         for (revision, _, _, at) in turns {
             let operation = &self.operations[*at];
@@ -230,7 +232,8 @@ impl Replay<'_> {
                 && operation.ended < begun
             {
                 let why = format!(
-                    "it has ended before line {other} began, and stands behind it, at {revision}"
+                    "the operation completed before line {other} started, but is ordered after it, at \
+                     revision {revision}"
                 );
                 self.violation(operation.index, why);
             }
@@ -240,7 +243,7 @@ impl Replay<'_> {
         }
     }
 
-    /// Holds an answer against the state, and does what was done.
+    /// Verifies a response against the state, and applies the operation's writes.
     fn answer(&mut self, state: &mut State, operation: &Operation, revision: u64, reads: bool) {
         let known = operation.outcome == Outcome::Ok;
         self.found.checked += usize::from(known);
@@ -255,7 +258,7 @@ impl Replay<'_> {
             let explained = held && all().any(|(key, _)| may_differ(key));
             if held != operation.held && !explained {
                 let why = format!(
-                    "its compares {} at {revision}",
+                    "the response is wrong: the compares {} at revision {revision}",
                     if held { "hold" } else { "don't hold" }
                 );
                 self.violation(operation.index, why);
@@ -301,7 +304,7 @@ impl Replay<'_> {
         }
     }
 
-    /// A key that isn't there and should be was removed by somebody who was never answered, if there is one.
+    /// Attributes an unexpectedly missing key to an indeterminate deletion, if one is available.
     fn settle(
         &mut self,
         state: &mut State,
@@ -342,16 +345,16 @@ impl Replay<'_> {
         match expected == *value {
             true => Ok(()),
             false => {
-                let when = if reads { "as of" } else { "just before" };
+                let when = if reads { "at" } else { "just before" };
                 Err(format!(
-                    "{key} is {expected} {when} {revision}, and was read as {value}"
+                    "{key} is {expected} {when} revision {revision}, but was read as {value}"
                 ))
             }
         }
     }
 
-    /// A list has all elements that were appended up to a revision, in their order; those of unknown outcome may be
-    /// among them.
+    /// Checks that a list contains all elements appended up to a revision, in order. Elements from indeterminate
+    /// appends may appear among them.
     fn agrees_list(
         &self,
         list: &[(String, u64)],
@@ -364,7 +367,7 @@ impl Replay<'_> {
         let mut seen = std::collections::HashSet::new();
         for element in read.map(Value::to_string) {
             if !seen.insert(element.clone()) {
-                return Err(format!("{element} is twice in {key}"));
+                return Err(format!("{element} appears twice in {key}"));
             }
             if expected.peek() == Some(&&element) {
                 expected.next();
@@ -376,15 +379,17 @@ impl Replay<'_> {
                 Some((operation, None)) if operation.outcome == Outcome::Unknown => {}
                 Some(_) => {
                     return Err(format!(
-                        "{element} stands in {key} out of its order, or too early, at {revision}"
+                        "{element} appears in {key} out of order or too early, at revision {revision}"
                     ));
                 }
-                None => return Err(format!("nobody appended {element} to {key}")),
+                None => return Err(format!("no operation appended {element} to {key}")),
             }
         }
         match expected.next() {
             None => Ok(()),
-            Some(missing) => Err(format!("{missing} is missing in {key} at {revision}")),
+            Some(missing) => Err(format!(
+                "{missing} is missing from {key} at revision {revision}"
+            )),
         }
     }
 }
@@ -392,9 +397,9 @@ impl Replay<'_> {
 #[derive(Default)]
 struct State {
     values: HashMap<String, Value>,
-    /// As of when somebody has seen that a value was there.
+    /// The latest revision at which each key was observed to exist.
     known: HashMap<String, u64>,
-    /// Elements, with the revisions at which they were appended.
+    /// The elements of each list, with the revisions at which they were appended.
     lists: HashMap<String, Vec<(String, u64)>>,
 }
 
@@ -415,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn good_histories_pass() {
+    fn valid_histories_pass() {
         let made = Made::new()
             .then(ok(5, r#"[["w","a",1]]"#))
             .then(ok(6, r#"[["r","a",1],["w","b",1]]"#).mods(&[5, 0]))
@@ -458,26 +463,23 @@ mod tests {
                 "a value from the future",
                 begin().then(ok(5, r#"[["r","a",2]]"#).mods(&[6]).stale()),
             ),
+            ("a lost value", begin().then(ok(7, r#"[["r","a",null]]"#))),
             (
-                "a value that was lost",
-                begin().then(ok(7, r#"[["r","a",null]]"#)),
-            ),
-            (
-                "a value that nobody wrote",
+                "a value that was never written",
                 begin().then(ok(7, r#"[["r","a",9]]"#).mods(&[6])),
             ),
             (
-                "a value of one that failed",
+                "a value from a failed write",
                 begin()
                     .then(crate::hand_made::failed(r#"[["w","a",3]]"#))
                     .then(ok(8, r#"[["r","a",3]]"#).mods(&[8])),
             ),
             (
-                "another revision of it",
+                "a wrong modification revision",
                 begin().then(ok(7, r#"[["r","a",2]]"#).mods(&[5])),
             ),
             (
-                "two writes at a revision",
+                "two writes at one revision",
                 begin().then(ok(6, r#"[["w","b",1]]"#)),
             ),
         ]
@@ -486,39 +488,39 @@ mod tests {
     fn bad_compares_and_parts() -> Bad {
         vec![
             (
-                "a compare that held and couldn't",
+                "a compare that wrongly succeeded",
                 begin().then(ok(7, r#"[["w","a",3]]"#).when(r#"[["a",1]]"#, true)),
             ),
             (
-                "a compare that didn't hold and could",
+                "a compare that wrongly failed",
                 begin().then(ok(7, r#"[["w","a",3]]"#).when(r#"[["a",2]]"#, false)),
             ),
             (
-                "a write of one whose compare didn't hold",
+                "a write despite a failed compare",
                 begin()
                     .then(ok(7, r#"[["w","a",3]]"#).when(r#"[["a",1]]"#, false))
                     .then(ok(8, r#"[["r","a",3]]"#).mods(&[7])),
             ),
             (
-                "half of a transaction",
+                "a partially applied transaction",
                 begin()
                     .then(ok(7, r#"[["w","b",1],["w","c",1]]"#))
                     .then(ok(7, r#"[["r","b",1],["r","c",null]]"#).mods(&[7, 0])),
             ),
             (
-                "half of an unknown one",
+                "a partially applied indeterminate transaction",
                 begin()
                     .then(unknown(r#"[["w","b",1],["w","c",1]]"#))
                     .then(ok(8, r#"[["r","b",1],["r","c",null]]"#).mods(&[7, 0])),
             ),
             (
-                "a removed value that is back",
+                "a resurrected value",
                 begin()
                     .then(ok(7, r#"[["d","a"]]"#))
                     .then(ok(8, r#"[["r","a",2]]"#).mods(&[6])),
             ),
             (
-                "a write that reads what it shouldn't",
+                "a stale read in a write transaction",
                 begin().then(ok(7, r#"[["r","a",1],["w","b",1]]"#).mods(&[5, 0])),
             ),
         ]
@@ -527,31 +529,31 @@ mod tests {
     fn bad_lists() -> Bad {
         vec![
             (
-                "an element that is missing",
+                "a missing element",
                 begin()
                     .then(ok(7, r#"[["append","l",1]]"#))
                     .then(ok(8, r#"[["append","l",2]]"#))
                     .then(ok(8, r#"[["r","l",[2]]]"#)),
             ),
             (
-                "elements in another order",
+                "reordered elements",
                 begin()
                     .then(ok(7, r#"[["append","l",1]]"#))
                     .then(ok(8, r#"[["append","l",2]]"#))
                     .then(ok(8, r#"[["r","l",[2,1]]]"#)),
             ),
             (
-                "an element twice",
+                "a duplicate element",
                 begin()
                     .then(ok(7, r#"[["append","l",1]]"#))
                     .then(ok(8, r#"[["r","l",[1,1]]]"#)),
             ),
             (
-                "an element that nobody appended",
+                "an element that was never appended",
                 begin().then(ok(8, r#"[["r","l",[4]]]"#)),
             ),
             (
-                "an element before its time",
+                "an element from a later revision",
                 begin()
                     .then(ok(9, r#"[["append","l",1]]"#))
                     .then(ok(8, r#"[["r","l",[1]]]"#).stale()),
@@ -560,32 +562,32 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_no_order_explains() {
+    fn non_serializable_responses_are_detected() {
         for (what, made) in [bad_values(), bad_compares_and_parts(), bad_lists()].concat() {
             assert_ne!(violations(made), Vec::<String>::new(), "{what}");
         }
     }
 
     #[test]
-    fn orders_that_time_contradicts() {
+    fn real_time_violations_are_detected() {
         let late = Made::new()
             .then(ok(6, r#"[["w","a",1]]"#))
             .then(ok(5, r#"[["w","b",1]]"#));
         assert_eq!(
             violations(late).len(),
             1,
-            "the second began after the first had ended"
+            "the second write started after the first completed"
         );
         let old = Made::new()
             .then(ok(5, r#"[["w","a",1]]"#))
             .then(ok(6, r#"[["w","a",2]]"#))
             .then(ok(5, r#"[["r","a",1]]"#).mods(&[5]));
-        assert_eq!(violations(old.clone()).len(), 1, "a read of the past");
+        assert_eq!(violations(old.clone()).len(), 1, "a stale read");
         let causal = Made::new()
             .then(ok(8, r#"[["w","a",1]]"#))
             .then(ok(7, r#"[["r","b",null]]"#));
         assert_eq!(violations(causal).len(), 1);
-        // At the same time any order is right, and so is the past for who asks for it.
+        // Concurrent operations may have any order, and a read marked as stale may return old data.
         let beside = Made::new().beside(vec![ok(6, r#"[["w","a",1]]"#), ok(5, r#"[["w","b",1]]"#)]);
         assert_eq!(violations(beside), Vec::<String>::new());
         let stale = Made::new()

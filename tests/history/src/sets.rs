@@ -1,9 +1,10 @@
-//! Listings have all that is there and nothing else, whatever the revisions say: what was added before the listing
-//! began, what an earlier one had, and nothing that was never added, or added only later.
+//! The set checker, which ignores revisions. A listing must contain every key that was added before it started or that
+//! an earlier listing returned, and no key that was added later or never.
 //!
-//! Lines `list`: `{"prefix": "/s/"}`, from `invoke` to `ok`, which has the `items` too: `[[key, value, revision], …]`, and
-//! `rev`, the revision as of which they are. Those that are `near` may be old, as they ask no majority. Only keys that nobody ever removes are looked at here; what a listing has to
-//! be at its revision is `last`'s matter.
+//! A listing is a pair of `list` lines, from `invoke` to `ok`: `{"prefix": "/s/"}`. The `ok` line also has the `items`,
+//! as `[[key, value, revision], …]`, and their revision in `rev`. A listing marked `near` may be stale, because it does
+//! not contact a quorum. This checker only considers keys that are never deleted; `last` checks the exact content at
+//! the listing's revision.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -12,7 +13,7 @@ use crate::history::{History, Line, Outcome, Process, Step, Type};
 
 const NAME: &str = "sets";
 
-/// A listing that was answered.
+/// A successful listing.
 #[derive(Debug)]
 pub(crate) struct Listing<'h> {
     pub(crate) line: &'h Line,
@@ -27,7 +28,7 @@ impl Listing<'_> {
     }
 }
 
-/// The listings of a history, in the order in which they were answered.
+/// Returns the successful listings of a history in completion order.
 pub(crate) fn listings(history: &History) -> Vec<Listing<'_>> {
     let mut open: HashMap<&Process, u64> = HashMap::new();
     let mut listings = Vec::new();
@@ -49,11 +50,11 @@ pub(crate) fn listings(history: &History) -> Vec<Listing<'_>> {
 }
 
 struct Added {
-    /// The first attempt to write it.
+    /// The start time of the first attempt to write the key.
     begun: u64,
-    /// The time from which on it was certainly there.
+    /// The time from which the key is known to exist.
     there: u64,
-    /// In which line.
+    /// The line that proves that the key exists.
     line: u64,
 }
 
@@ -74,16 +75,19 @@ pub fn check(history: &History) -> Vec<Violation> {
         for (key, added) in under.clone() {
             let is_listed = keys.contains(&key[..]);
             if added.there < listing.begun && !is_listed {
-                violation(format!("{key} is missing, which line {} had", added.line));
+                violation(format!(
+                    "{key} is missing, but existed in line {}",
+                    added.line
+                ));
             }
             if added.begun > listing.line.time && is_listed {
-                violation(format!("{key} is listed before anybody adds it"));
+                violation(format!("{key} is listed before it was added"));
             }
         }
         let known: BTreeSet<&str> = under.map(|(key, _)| &key[..]).collect();
         for key in keys.iter().filter(|key| !known.contains(*key)) {
             if !was_removed(history, key) {
-                violation(format!("{key} is listed, and nobody added it"));
+                violation(format!("{key} is listed, but was never added"));
             }
         }
         for key in keys {
@@ -95,7 +99,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     found
 }
 
-/// Keys that somebody writes and nobody removes.
+/// Returns the keys that are written and never deleted.
 fn added(history: &History) -> BTreeMap<String, Added> {
     let mut added: BTreeMap<String, Added> = BTreeMap::new();
     let mut removed = BTreeSet::new();
@@ -162,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listing_has_all_that_was_added_and_nothing_else() {
+    fn listing_contains_exactly_the_added_keys() {
         let good = listed(begin(), "x", "a");
         let good = listed(listed(good, "x", "a u"), "y", "a u");
         assert_eq!(violations(good), 0);
@@ -172,12 +176,12 @@ mod tests {
     }
 
     #[test]
-    fn elements_stay_and_none_is_listed_before_its_time() {
+    fn keys_neither_disappear_nor_appear_early() {
         let gone = listed(listed(begin(), "x", "a u"), "x", "a");
         assert_eq!(violations(gone), 1);
         let early = listed(begin(), "x", "a z").then(ok(9, r#"[["w","/s/z",1]]"#));
         assert_eq!(violations(early), 1);
-        // At the same time either is right.
+        // The write is concurrent, so either result is valid.
         let beside = |items: &str| {
             let value = format!(r#"{{"prefix":"/s/","items":[{items}]}}"#);
             Made::new()

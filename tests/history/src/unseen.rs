@@ -1,8 +1,8 @@
-//! Changes of unknown outcome that no watch told and no answer showed: some of them happened all the same, and an answer
-//! that only such a change explains is no error.
+//! Tracks indeterminate changes that appear in no watch event and no response. Some of them still took effect, so a
+//! response that only such a change explains is valid.
 //!
-//! A value that nobody saw matters to who compares with the one before it. A removal has no value that could be seen: it
-//! shows in that a key isn't there.
+//! An unobserved write can make a compare with the previous value fail. A deletion has no value to observe, and is
+//! visible only as a missing key.
 
 use std::collections::{HashMap, HashSet};
 
@@ -10,18 +10,18 @@ use serde_json::Value;
 
 use crate::history::{History, Operation, Outcome, Step};
 
-/// Operations that may have happened, key by key.
+/// The unobserved operations that may have taken effect, by key.
 #[derive(Debug, Default)]
 pub(crate) struct Unseen<'h> {
-    /// The beginnings of removals of a key that aren't used up: it happens once.
+    /// The start times of each key's unconsumed deletions. Each deletion takes effect at most once.
     removals: HashMap<&'h str, Vec<u64>>,
-    /// The beginning of the first write of a key.
+    /// The start time of the first write to each key.
     writes: HashMap<&'h str, u64>,
-    /// Removals that a watch told.
+    /// The deletions that a watch delivered.
     told: HashSet<(u64, &'h str)>,
 }
 
-/// The removals that watches told, with the line of each: revision, key.
+/// Returns the line, revision and key of each deletion that a watch delivered.
 pub(crate) fn told(history: &History) -> impl Iterator<Item = (u64, u64, &str)> {
     history.of("watch").flat_map(|line| {
         let events = line.value["events"].as_array().into_iter().flatten();
@@ -34,14 +34,14 @@ pub(crate) fn told(history: &History) -> impl Iterator<Item = (u64, u64, &str)> 
     })
 }
 
-/// Whether an operation removes a key, as far as anybody knows.
+/// Whether an operation is an indeterminate deletion of the key.
 pub(crate) fn may_remove(operation: &Operation, key: &str) -> bool {
     let removes = |step: &Step| matches!(step, Step::Delete(removed) if removed == key);
     operation.outcome == Outcome::Unknown && operation.steps.iter().any(removes)
 }
 
 impl<'h> Unseen<'h> {
-    /// Of those whose revision isn't known.
+    /// Collects the indeterminate operations whose revision is unknown.
     pub(crate) fn new(
         history: &'h History,
         operations: &'h [Operation],
@@ -57,7 +57,7 @@ impl<'h> Unseen<'h> {
             .iter()
             .enumerate()
             .filter(|(n, operation)| operation.outcome == Outcome::Unknown && !at.contains_key(n));
-        // In the order of their beginnings.
+        // The operations are in invocation order.
         for (_, operation) in open {
             for step in &operation.steps {
                 match step {
@@ -78,7 +78,7 @@ impl<'h> Unseen<'h> {
         unseen
     }
 
-    /// Takes a removal that may have happened before a moment, if there is one.
+    /// Consumes a deletion of the key that started before the given time. Returns whether there was one.
     pub(crate) fn remove(&mut self, key: &str, before: u64) -> bool {
         let removals = self
             .removals
@@ -91,7 +91,7 @@ impl<'h> Unseen<'h> {
         true
     }
 
-    /// Whether anything may have happened to a key before a moment.
+    /// Whether an unobserved operation may have changed the key before the given time.
     pub(crate) fn may_differ(&self, key: &str, before: u64) -> bool {
         let removed = self.removals.get(key).and_then(|left| left.first());
         let written = self.writes.get(key);
@@ -101,7 +101,8 @@ impl<'h> Unseen<'h> {
             .any(|begun| *begun < before)
     }
 
-    /// Whether a removal found the key: it did if `was_there`, unless somebody unseen was faster.
+    /// Whether a deletion found the key. This equals `was_there`, unless an unobserved operation may have come first,
+    /// in which case the watch events decide.
     pub(crate) fn was_removed(
         &self,
         operation: &Operation,
@@ -115,7 +116,7 @@ impl<'h> Unseen<'h> {
         }
     }
 
-    /// The keys that may be gone, and nobody knows.
+    /// Returns the keys that still have an unconsumed deletion.
     pub(crate) fn left(&self) -> HashSet<String> {
         let left = self.removals.iter().filter(|(_, left)| !left.is_empty());
         left.map(|(key, _)| (*key).to_owned()).collect()
@@ -139,9 +140,9 @@ mod tests {
         found.map(|violation| violation.to_string()).collect()
     }
 
-    /// A member of etcd was killed with an answer under way, and its key was gone.
+    /// Covers a case seen with etcd: a member was killed before it responded, but the key was deleted.
     #[test]
-    fn a_removal_that_shows_only_in_what_it_left() {
+    fn indeterminate_deletion_explains_a_missing_key() {
         let gone = ok(8, r#"[["r","a",null]]"#);
         let removed = || begin().then(unknown(r#"[["d","a"]]"#));
         assert_eq!(violations(&removed().then(gone.clone())), [""; 0]);
@@ -152,22 +153,26 @@ mod tests {
         let other = removed().then(ok(8, r#"[["r","b",null]]"#));
         assert_ne!(violations(&other), [""; 0], "another key");
         let early = begin().then(gone.clone()).then(unknown(r#"[["d","a"]]"#));
-        assert_ne!(violations(&early), [""; 0], "it hadn't begun");
+        assert_ne!(violations(&early), [""; 0], "the deletion had not started");
         let back = removed()
             .then(gone.clone())
             .then(ok(8, r#"[["r","a",1]]"#).mods(&[5]));
-        assert_ne!(violations(&back), [""; 0], "it is back");
+        assert_ne!(violations(&back), [""; 0], "the key reappeared");
         let twice = removed()
             .then(gone.clone())
             .then(ok(9, r#"[["w","a",2]]"#))
             .then(ok(10, r#"[["r","a",null]]"#));
-        assert_ne!(violations(&twice), [""; 0], "it happens once");
+        assert_ne!(
+            violations(&twice),
+            [""; 0],
+            "a deletion takes effect only once"
+        );
         let same = removed().beside(vec![ok(8, r#"[["r","a",1]]"#).mods(&[5]), gone]);
-        assert_ne!(violations(&same), [""; 0], "two states of one revision");
+        assert_ne!(violations(&same), [""; 0], "two states at one revision");
     }
 
     #[test]
-    fn a_removal_that_only_a_watch_saw() {
+    fn deletion_observed_only_by_a_watch_is_placed() {
         let told = |events: &str| {
             let message = format!(r#"{{"watch":"w","prefix":"","from":6,"events":{events}}}"#);
             begin()
@@ -177,23 +182,31 @@ mod tests {
         let made = told(r#"[[6,"b",1],[7,"a",null]]"#);
         assert_eq!(violations(&made), [""; 0]);
         let early = made.then(ok(7, r#"[["r","a",1]]"#).mods(&[5]));
-        assert_ne!(violations(&early), [""; 0], "it was gone at 7");
+        assert_ne!(
+            violations(&early),
+            [""; 0],
+            "the key was deleted at revision 7"
+        );
         assert_ne!(violations(&told(r#"[[6,"b",1],[7,"b",null]]"#)), [""; 0]);
     }
 
     #[test]
-    fn a_value_that_nobody_saw_makes_a_compare_fail() {
+    fn unobserved_write_explains_a_failed_compare() {
         let written = begin().then(unknown(r#"[["w","a",2]]"#));
         let differed = ok(8, r#"[["w","a",3]]"#).when(r#"[["a",1]]"#, false);
         assert_eq!(violations(&written.clone().then(differed.clone())), [""; 0]);
         let before = begin().then(differed).then(unknown(r#"[["w","a",2]]"#));
-        assert_ne!(violations(&before), [""; 0], "it hadn't begun");
+        assert_ne!(violations(&before), [""; 0], "the write had not started");
         let gone = written.then(ok(8, r#"[["r","a",null]]"#));
-        assert_ne!(violations(&gone), [""; 0], "it didn't remove it");
+        assert_ne!(
+            violations(&gone),
+            [""; 0],
+            "a write does not delete the key"
+        );
     }
 
     #[test]
-    fn in_the_end_it_may_be_gone() {
+    fn final_state_may_reflect_an_indeterminate_deletion() {
         let end = |made: Made, state: &str| {
             let made = made.say(Type::Ok, "harness", "final", state);
             let mut history = made.history();
@@ -207,10 +220,10 @@ mod tests {
         assert_eq!(end(removed(), one), 0);
         let seen = || removed().then(ok(8, r#"[["r","a",null]]"#));
         assert_eq!(end(seen(), one), 0);
-        assert_ne!(end(seen(), both), 0, "it is back");
+        assert_ne!(end(seen(), both), 0, "the key reappeared");
         let again = || removed().then(ok(8, r#"[["d","a"]]"#));
         assert_eq!(end(again(), one), 0);
-        assert_ne!(end(again(), both), 0, "it is back");
-        assert_ne!(end(begin(), one), 0, "nobody removed it");
+        assert_ne!(end(again(), both), 0, "the key reappeared");
+        assert_ne!(end(begin(), one), 0, "no operation deleted the key");
     }
 }

@@ -1,9 +1,9 @@
-//! Watches are told exactly what happened in what they watch: all of it, once, in order, what belongs together
-//! together; and what they are told to have seen all of, they have.
+//! The watch checker. A watch must deliver every change in its range exactly once and in order, with all events of a
+//! revision in one message. Its progress notifications must never skip an event.
 //!
-//! A line `watch` is one message: `{"watch": "w1", "prefix": "/a/", "from": 17, "events": [[rev, key, value], …],
-//! "through": 20}`. Who resumes goes on under the same name: nothing may be missing and nothing may come twice.
-//! `through` is how far the watch has got; without it that is the last revision in the message.
+//! A `watch` line is one message: `{"watch": "w1", "prefix": "/a/", "from": 17, "events": [[rev, key, value], …],
+//! "through": 20}`. A resumed watch keeps its name, and must neither miss nor repeat events. `through` is the progress
+//! revision, which defaults to the last revision in the message.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -18,7 +18,7 @@ const NAME: &str = "watched";
 struct Told {
     prefix: String,
     from: u64,
-    /// Nothing at or below it may follow.
+    /// The progress revision. No event at or below it may follow.
     through: u64,
     last: u64,
     events: BTreeMap<u64, BTreeMap<String, Value>>,
@@ -56,19 +56,21 @@ impl Told {
         let mut highest = self.through;
         for event in events {
             let (Some(revision), Some(key)) = (event[0].as_u64(), event[1].as_str()) else {
-                violation(format!("an event that is none: {event}"));
+                violation(format!("malformed event: {event}"));
                 continue;
             };
             if !key.starts_with(&self.prefix) {
-                violation(format!("{key} isn't watched"));
+                violation(format!("{key} is outside the watched prefix"));
             }
             if revision <= self.through {
                 violation(format!(
-                    "{revision} of {key} comes after all up to {}",
+                    "event {revision} of {key} comes after all up to revision {} were reported as delivered",
                     self.through
                 ));
             } else if revision < highest {
-                violation(format!("{revision} of {key} comes after {highest}"));
+                violation(format!(
+                    "event {revision} of {key} comes after revision {highest}"
+                ));
             }
             highest = highest.max(revision);
             let before = self
@@ -77,11 +79,11 @@ impl Told {
                 .or_default()
                 .insert(key.to_owned(), event[2].clone());
             if before.is_some() {
-                violation(format!("{key} at {revision} comes twice"));
+                violation(format!("duplicate event for {key} at revision {revision}"));
             }
         }
         let through = line.value["through"].as_u64().unwrap_or(0);
-        // Of one revision all comes in one message.
+        // All events of a revision must arrive in one message.
         self.through = highest.max(through);
     }
 
@@ -102,7 +104,7 @@ impl Told {
                     None => violation(format!("{key} at {revision} is missing")),
                     Some(told) if *told != value => {
                         violation(format!(
-                            "{key} at {revision} is {value}, and was told as {told}"
+                            "{key} at revision {revision} is {value}, but the event has {told}"
                         ));
                     }
                     Some(_) => {}
@@ -113,7 +115,9 @@ impl Told {
             let writes = order.writes.get(revision);
             for key in told.keys() {
                 if writes.is_none_or(|writes| !writes.contains_key(key)) {
-                    violation(format!("nothing happened to {key} at {revision}"));
+                    violation(format!(
+                        "event for {key} at revision {revision} matches no write"
+                    ));
                 }
             }
         }
@@ -147,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_happened_in_order() {
+    fn complete_ordered_streams_pass() {
         let good = told(
             begin(),
             &[
@@ -158,7 +162,11 @@ mod tests {
         );
         assert_eq!(good, Vec::<String>::new());
         let short = told(begin(), &[r#""events":[[5,"/a/1",1]],"through":5"#]);
-        assert_eq!(short, Vec::<String>::new(), "the rest is still to come");
+        assert_eq!(
+            short,
+            Vec::<String>::new(),
+            "the remaining events are not due yet"
+        );
         let unknown = begin().then(unknown(r#"[["w","/a/3",1]]"#));
         let placed = told(
             unknown,
@@ -168,19 +176,16 @@ mod tests {
     }
 
     #[test]
-    fn anything_else() {
+    fn invalid_streams_are_detected() {
         let first = r#""events":[[5,"/a/1",1]]"#;
         let bad: &[(&str, &[&str])] = &[
+            ("a missing event", &[first, r#""events":[[8,"/a/1",null]]"#]),
             (
-                "a change that is missing",
-                &[first, r#""events":[[8,"/a/1",null]]"#],
-            ),
-            (
-                "a deletion that is missing",
+                "a missing deletion",
                 &[first, r#""events":[[6,"/a/1",2],[6,"/a/2",1]],"through":8"#],
             ),
             (
-                "a part of a revision",
+                "an incomplete revision",
                 &[first, r#""events":[[6,"/a/1",2]],"through":7"#],
             ),
             (
@@ -191,20 +196,20 @@ mod tests {
                     r#""events":[[6,"/a/2",1]]"#,
                 ],
             ),
-            ("a change that comes twice", &[first, first]),
+            ("a duplicate event", &[first, first]),
             (
-                "a change twice in a message",
+                "a duplicate event within a message",
                 &[r#""events":[[5,"/a/1",1],[5,"/a/1",1]]"#],
             ),
             (
-                "changes out of order",
+                "events out of order",
                 &[r#""events":[[6,"/a/1",2],[6,"/a/2",1],[5,"/a/1",1]]"#],
             ),
             (
-                "a mark ahead of its changes",
+                "a progress notification ahead of its events",
                 &[r#""events":[],"through":6"#, first],
             ),
-            ("another value", &[r#""events":[[5,"/a/1",7]]"#]),
+            ("a wrong value", &[r#""events":[[5,"/a/1",7]]"#]),
             (
                 "another's key",
                 &[
@@ -213,13 +218,16 @@ mod tests {
                 ],
             ),
             (
-                "what never happened",
+                "an event without a write",
                 &[
                     first,
                     r#""events":[[6,"/a/1",2],[6,"/a/2",1],[7,"/a/2",null]]"#,
                 ],
             ),
-            ("the past", &[r#""events":[[4,"/a/1",0]]"#]),
+            (
+                "an event before the start revision",
+                &[r#""events":[[4,"/a/1",0]]"#],
+            ),
         ];
         for (what, messages) in bad {
             assert_ne!(told(begin(), messages), Vec::<String>::new(), "{what}");

@@ -1,8 +1,8 @@
-//! Single keys are linearizable, whatever the revisions say: the search of Wing and Gong with the memory of Lowe (what
-//! was done and what came of it is looked at once), on stretches between moments at which nothing was under way.
+//! The per-key linearizability checker, which ignores revisions. It runs Wing and Gong's search with Lowe's memoization
+//! (each set of linearized calls and resulting value is visited once) on windows between quiescent points.
 //!
-//! It takes time that grows fast with what is under way at once; a key that takes too long is checked up to there, and
-//! [`check`] says so only if nothing of any key could be: `replay` checks them too.
+//! The cost grows quickly with concurrency. A key that exceeds the budget is checked only up to that window. [`check`]
+//! reports this only if no part of any key could be checked, because `replay` covers the same operations.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -13,17 +13,17 @@ use crate::Violation;
 use crate::history::{History, Operation, Outcome, Step};
 
 const NAME: &str = "windows";
-/// Operations of a stretch; a key with a longer one isn't checked.
+/// The maximum number of operations in a window. Checking of a key stops at a longer window.
 const STRETCH_MAX: usize = 300;
-/// The states of a stretch that are looked at.
+/// The maximum number of states explored per window.
 const STATES_MAX: usize = 1_000_000;
 
-/// A value, by the number that it has in [`Numbers`].
+/// The id of a value in [`Numbers`].
 type Number = u32;
-/// That of a register that isn't there.
+/// The id that represents a missing key.
 const NULL: Number = 0;
 
-/// Values have numbers: a search compares and remembers many of them.
+/// Interns values as integers, because the search compares and stores many of them.
 #[derive(Debug, Default)]
 struct Numbers(HashMap<String, Number>);
 
@@ -49,17 +49,17 @@ struct Call {
 #[derive(Debug, Clone)]
 enum Does {
     Read(Number),
-    /// If the register is what is given, or whatever it is.
+    /// Writes `value` if the register equals `if_is`, or unconditionally if that is `None`.
     Write {
         if_is: Option<Number>,
         value: Number,
     },
-    /// The register isn't what is given.
+    /// A failed compare: the register differs from this value.
     Differs(Number),
 }
 
 impl Call {
-    /// The register afterwards; `None`: it can't be.
+    /// Returns the register's value after the call, or `None` if the call is impossible in this state.
     fn applied(&self, register: Number) -> Option<Number> {
         match self.does {
             Does::Read(value) => (value == register).then_some(register),
@@ -88,11 +88,11 @@ impl Call {
 enum Verdict {
     Fine,
     Wrong,
-    /// So many calls were looked at before it took too long.
+    /// The search exceeded its budget after checking this many calls.
     TooLarge(usize),
 }
 
-/// Checks each key by itself.
+/// Checks each key independently.
 pub fn check(history: &History) -> Vec<Violation> {
     let mut keys: BTreeMap<String, Vec<Call>> = BTreeMap::new();
     let mut numbers = Numbers::default();
@@ -111,10 +111,10 @@ pub fn check(history: &History) -> Vec<Violation> {
                 found.push(Violation::new(
                     NAME,
                     last,
-                    format!("{key} isn't linearizable"),
+                    format!("{key} is not linearizable"),
                 ));
             }
-            // What came before it was checked.
+            // The calls before the oversized window were checked.
             Verdict::TooLarge(checked) => unchecked += usize::from(checked == 0),
         }
     }
@@ -122,14 +122,13 @@ pub fn check(history: &History) -> Vec<Violation> {
         found.push(Violation::new(
             NAME,
             0,
-            "no key could be checked: too much at once",
+            "no key could be checked: too many concurrent operations",
         ));
     }
     found
 }
 
-/// The calls that an operation is to each register that it touches; what it does to others doesn't matter to
-/// this one.
+/// Splits an operation into one independent call per register that it accesses.
 fn calls(operation: &Operation, numbers: &mut Numbers) -> Vec<(String, Call)> {
     let known = operation.outcome == Outcome::Ok;
     if operation.outcome == Outcome::Fail || operation.stale {
@@ -147,7 +146,7 @@ fn calls(operation: &Operation, numbers: &mut Numbers) -> Vec<(String, Call)> {
     if known && !operation.held {
         return match &operation.compares[..] {
             [(key, value)] => vec![call(key, Does::Differs(numbers.of(value)))],
-            // Any of them may be what didn't hold.
+            // With several compares, the one that failed is unknown.
             _ => Vec::new(),
         };
     }
@@ -164,7 +163,7 @@ fn calls(operation: &Operation, numbers: &mut Numbers) -> Vec<(String, Call)> {
             Step::Read(..) => {}
             Step::Write(_, value) => *written = Some(numbers.of(value)),
             Step::Delete(_) => *written = Some(NULL),
-            // A list is no register.
+            // Lists are not registers.
             Step::Append(..) => {}
         }
     }
@@ -176,13 +175,13 @@ fn calls(operation: &Operation, numbers: &mut Numbers) -> Vec<(String, Call)> {
     calls.collect()
 }
 
-/// The values that a register may have, with the calls of unknown outcome that are open.
+/// The possible values of a register, each with the indeterminate calls that are still pending.
 type Ends = FxHashSet<(Number, Vec<usize>)>;
 
 fn linearizable(calls: &[Call]) -> Verdict {
     let mut calls: Vec<&Call> = that_matter(calls).collect();
     calls.sort_by_key(|call| call.begun);
-    // At the end of the stretches so far.
+    // The possible states after the windows checked so far.
     let mut possible = Ends::from_iter([(NULL, Vec::new())]);
     let mut at = 0;
     while at < calls.len() {
@@ -209,8 +208,8 @@ fn linearizable(calls: &[Call]) -> Verdict {
     Verdict::Fine
 }
 
-/// All but writes of unknown outcome that explain nothing: nobody read the value, and nobody found another one than he
-/// wanted. Whether they happened doesn't matter.
+/// Filters out the indeterminate writes that cannot explain any result, because their value was never read and no
+/// compare failed.
 fn that_matter(calls: &[Call]) -> impl Iterator<Item = &Call> {
     let mut wanted = FxHashSet::default();
     let mut explains_all = false;
@@ -227,8 +226,8 @@ fn that_matter(calls: &[Call]) -> impl Iterator<Item = &Call> {
     })
 }
 
-/// The number of calls from the first on that belong together, as somebody is always under way; those without an
-/// end aside.
+/// Returns the length of the first window: the calls up to the first quiescent point. Calls that never complete do not
+/// extend a window.
 fn stretch(calls: &[&Call]) -> usize {
     let mut until = 0;
     for (at, call) in calls.iter().enumerate() {
@@ -244,12 +243,12 @@ fn stretch(calls: &[&Call]) -> usize {
     calls.len()
 }
 
-/// Some of the calls of a search, by their places.
+/// A bit set of call indexes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 struct Set([u64; Set::MOST / 64]);
 
 impl Set {
-    /// A stretch, with room for calls that are open from before.
+    /// The capacity: one window, plus room for pending calls from earlier windows.
     const MOST: usize = 512;
 
     fn has(&self, at: usize) -> bool {
@@ -269,25 +268,25 @@ impl Set {
     }
 }
 
-/// The calls that were made so far, and the register after them.
+/// The calls linearized so far, and the resulting register value.
 #[derive(Clone, Copy)]
 struct Position {
-    /// Of the calls that end.
+    /// The linearized calls that have a completion.
     ending: Set,
-    /// Of the others.
+    /// The linearized indeterminate calls.
     open: Set,
     register: Number,
 }
 
-/// The calls of a stretch, in the order of their beginnings, and those that are open from before.
+/// The calls of a window in invocation order, and the pending calls from earlier windows.
 struct Search<'c> {
     open: Vec<(usize, &'c Call)>,
     ending: Vec<&'c Call>,
 }
 
 impl Search<'_> {
-    /// The time at which the first of those that are left has ended, and later ones may begin: when the first of them
-    /// has. `None`: none is left.
+    /// Returns the earliest completion time of the remaining calls, or `None` if none remains. Only a call that starts
+    /// by then can be linearized next.
     fn first_end(&self, position: &Position) -> Option<u64> {
         let mut first = None;
         for (at, call) in self.ending.iter().enumerate() {
@@ -301,7 +300,7 @@ impl Search<'_> {
         first
     }
 
-    /// The positions after one more call that never ends.
+    /// Returns the states reached by linearizing one more indeterminate call.
     fn open_ones(&self, from: Position, first_end: u64) -> impl Iterator<Item = Position> {
         let open = self.open.iter().enumerate();
         let may_be_next =
@@ -315,7 +314,7 @@ impl Search<'_> {
         })
     }
 
-    /// The positions after one more call that ends.
+    /// Returns the states reached by linearizing one more completed call.
     fn ending_ones(&self, from: Position, first_end: u64) -> impl Iterator<Item = Position> {
         let may_be_next = self.may_be_next(from, first_end);
         may_be_next.filter_map(move |(at, call)| {
@@ -335,8 +334,8 @@ impl Search<'_> {
             .filter(move |(at, _)| !from.ending.has(*at))
     }
 
-    /// Does all that can be done and changes nothing: whoever does it later can as well do it now. With that, when the
-    /// first of those that are left ends.
+    /// Linearizes all read-only calls that are currently possible, since delaying them gains nothing. Also returns the
+    /// earliest completion time of the remaining calls.
     fn settled(&self, mut position: Position) -> (Position, Option<u64>) {
         loop {
             let Some(first_end) = self.first_end(&position) else {
@@ -353,8 +352,8 @@ impl Search<'_> {
     }
 }
 
-/// All that the register may be once each call that has an end has been done, with the others that haven't; `None`: that
-/// takes too long.
+/// Returns the possible register values after all completed calls are linearized, each with the indeterminate calls
+/// that remain. Returns `None` if the budget is exhausted.
 fn search(calls: &[(usize, &Call)], register: Number, budget: &mut usize) -> Option<Ends> {
     let (open, ending): (Vec<_>, Vec<_>) = calls.iter().partition(|(_, call)| call.never_ends());
     let ending: Vec<&Call> = ending.into_iter().map(|(_, call)| call).collect();
@@ -363,10 +362,9 @@ fn search(calls: &[(usize, &Call)], register: Number, budget: &mut usize) -> Opt
     }
     let search = Search { open, ending };
     let mut ends = Ends::default();
-    // With what was done of those that never end: who got as far with fewer of these can do all that is left to who
-    // needed more.
+    // The sets of indeterminate calls used to reach each state. A path that used a subset dominates one that used more.
     let mut seen: FxHashMap<(Set, Number), Vec<Set>> = FxHashMap::default();
-    // By how many of the others were done: who needed fewer comes first.
+    // States are grouped by the number of indeterminate calls used, and those with fewer are explored first.
     let mut levels = vec![vec![Position {
         ending: Set::default(),
         open: Set::default(),
@@ -387,7 +385,7 @@ fn search(calls: &[(usize, &Call)], register: Number, budget: &mut usize) -> Opt
         before.push(position.open);
         *budget = budget.checked_sub(1)?;
         let Some(first_end) = first_end else {
-            // Those that never end can as well be done later.
+            // The remaining indeterminate calls can be linearized in a later window.
             let left = search.open.iter().enumerate();
             let left = left.filter(|(at, _)| !position.open.has(*at));
             let left = left.map(|(_, (at, _))| *at).collect();
@@ -411,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stretch_that_is_too_long_is_checked_up_to_there() {
+    fn checking_stops_at_an_oversized_window() {
         let read = |begun, ended| Call {
             index: begun,
             begun,
@@ -426,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn registers() {
+    fn register_anomalies_are_detected() {
         let w = |value: u32| format!(r#"[["w","a",{value}]]"#);
         let r = |value: &str| format!(r#"[["r","a",{value}]]"#);
         let begin = || Made::new().then(ok(1, &r("null"))).then(ok(2, &w(1)));
@@ -434,19 +432,19 @@ mod tests {
         assert!(!is_fine(begin().then(ok(2, &r("null")))), "a lost write");
         assert!(
             !is_fine(begin().then(failed(&w(2))).then(ok(2, &r("2")))),
-            "it failed"
+            "a read of a failed write"
         );
         assert!(
             !is_fine(begin().then(ok(3, &w(2))).then(ok(3, &r("1")))),
             "a stale read"
         );
-        // At the same time either may be first, but all see the same.
+        // Concurrent writes may have either order, but all reads must agree on it.
         let both = || begin().beside(vec![ok(3, &w(2)), ok(3, &w(3))]);
         assert!(is_fine(both().then(ok(3, &r("2")))));
         assert!(is_fine(both().then(ok(3, &r("3")))));
         assert!(!is_fine(both().then(ok(3, &r("2"))).then(ok(3, &r("3")))));
         assert!(!is_fine(both().then(ok(3, &r("1")))));
-        // What nobody knows may happen at any time, and once.
+        // An indeterminate write may take effect at any time, but only once.
         let open = || begin().then(unknown(&w(2)));
         assert!(is_fine(
             open()
@@ -459,11 +457,11 @@ mod tests {
             .then(ok(3, &r("2")))
             .then(ok(4, &w(4)))
             .then(ok(3, &r("2")));
-        assert!(!is_fine(again), "it happened twice");
+        assert!(!is_fine(again), "the write took effect twice");
     }
 
     #[test]
-    fn compares() {
+    fn compare_and_swap_is_checked() {
         let cas = |from: u32, to: u32, held: bool| {
             let steps = format!(r#"[["w","a",{to}]]"#);
             ok(3, &steps).when(&format!(r#"[["a",{from}]]"#), held)
@@ -476,7 +474,7 @@ mod tests {
         assert!(!is_fine(begin().then(cas(1, 3, false))));
         assert!(
             !is_fine(begin().beside(vec![cas(1, 2, true), cas(1, 3, true)])),
-            "only one can"
+            "only one swap can succeed"
         );
         assert!(is_fine(
             begin().beside(vec![cas(1, 2, true), cas(2, 3, true)])
@@ -487,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn several_registers_at_once() {
+    fn multi_key_transactions_are_checked_per_key() {
         let begin = || {
             Made::new()
                 .then(ok(2, r#"[["w","a",1],["w","b",1]]"#))
@@ -496,14 +494,17 @@ mod tests {
         assert!(is_fine(begin().then(ok(3, r#"[["r","a",1],["r","b",2]]"#))));
         assert!(!is_fine(begin().then(ok(3, r#"[["r","b",1]]"#))));
         let reads_it = begin().then(ok(4, r#"[["r","b",1],["w","b",3]]"#));
-        assert!(!is_fine(reads_it), "what is read is what is written over");
+        assert!(
+            !is_fine(reads_it),
+            "a transaction must read the value that it overwrites"
+        );
         let own = begin().then(ok(4, r#"[["w","b",3],["r","b",3]]"#));
         assert!(is_fine(own));
     }
 
-    /// Writes that nobody knows of, in each stretch anew, don't double the work each time.
+    /// A new indeterminate write in every window must not double the work each time.
     #[test]
-    fn many_unknown_writes() {
+    fn many_indeterminate_writes_are_tractable() {
         let round = |made: Made, n: u64| {
             let known = format!(r#"[["w","a",{}]]"#, 2 * n);
             let read = format!(r#"[["r","a",{}]]"#, 2 * n);
@@ -521,7 +522,7 @@ mod tests {
         assert!(!is_fine(twice));
     }
 
-    /// Agrees with trying all orders, on many small histories.
+    /// Compares the search with a brute-force enumeration of all orders, on many small histories.
     #[test]
     fn agrees_with_brute_force() {
         let mut seed = 7_u64;

@@ -1,10 +1,10 @@
-//! Model G: what names an attempt of a transaction over groups. The coordinator's own Prepare comes first; its
-//! revision (or its place in the log) is the name that the participant's Prepare, its yes, Decide, Commit and
-//! Abort carry. Decide is the coordinator's commit, applied only while exactly that Prepare stands; the record
-//! goes when the participant has confirmed; a participant whose attempt has no record aborts.
+//! Model G: how an attempt of a cross-group transaction is identified. The coordinator prepares first. The revision (or
+//! log index) of its Prepare is the attempt id, which the participant's Prepare, its yes vote, Decide, Commit and Abort
+//! carry. Decide commits on the coordinator, and applies only while that exact Prepare is pending. The commit record is
+//! removed once the participant has acknowledged. A participant aborts an attempt that has no record.
 //!
-//! One coordinator with a log and changes of its leader, one participant, two attempts of one request. Every
-//! message stays deliverable for ever.
+//! The model has one coordinator with a log and leader changes, one participant, and two attempts of one request. Every
+//! message remains deliverable forever.
 
 use crate::case::Expected::*;
 use crate::case::{Case, cases};
@@ -12,23 +12,23 @@ use crate::checker::Model;
 
 const ATTEMPTS: usize = 2;
 const QUEUE: usize = 3;
-/// Names are small numbers; sets of them are bits.
+/// A bit set of attempt ids, which are small integers.
 type Names = u16;
 
-/// The choices of the protocol.
+/// The protocol variants.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Attempts {
     changes: u8,
     name: Name,
     /// A granted Prepare may be proposed again by a later leader.
     again: bool,
-    /// `apply` refuses a Prepare whose revision isn't above the highest applied.
+    /// Whether `apply` rejects a Prepare whose revision is not above the highest applied revision.
     guard: bool,
-    /// Decide needs the very Prepare that it names, else any of the request.
+    /// Whether Decide requires the exact Prepare that it identifies, rather than any Prepare of the request.
     decide_names: bool,
-    /// "No record" is said of what is applied by a leader with its own first entry applied.
+    /// Whether a leader reports "no record" only after it has applied the first entry of its term.
     confirmed: bool,
-    /// The record of a commit is kept until the participant has confirmed.
+    /// Whether the commit record is kept until the participant has acknowledged.
     kept: bool,
 }
 
@@ -36,9 +36,9 @@ pub(crate) struct Attempts {
 enum Name {
     /// The revision of the coordinator's Prepare.
     Revision,
-    /// The place of the coordinator's Prepare in its log.
+    /// The log index of the coordinator's Prepare.
     Index,
-    /// The request: all attempts have one name.
+    /// The request id, which all attempts share.
     Request,
 }
 
@@ -56,11 +56,11 @@ const RIGHT: Attempts = Attempts {
 pub(crate) enum Item {
     #[default]
     None,
-    /// With its revision.
+    /// A Prepare with its revision.
     Prepare(u8),
-    /// Name and commit revision.
+    /// A Decide with its attempt id and commit revision.
     Decide(u8, u8),
-    /// Name.
+    /// An Abort with its attempt id.
     Abort(u8),
 }
 
@@ -68,11 +68,11 @@ pub(crate) enum Item {
 pub(crate) struct State {
     bad: u8,
     granted: u8,
-    /// Revisions of the Prepares, by attempt.
+    /// The revision of each attempt's Prepare.
     prepares: [u8; ATTEMPTS],
     queue: [Item; QUEUE],
     changes: u8,
-    /// The committed entries that the new leader hasn't applied yet: one entry.
+    /// The committed entry, at most one, that the new leader has not applied yet.
     unread: Item,
     // The coordinator's state.
     highest: u8,
@@ -80,7 +80,7 @@ pub(crate) struct State {
     prepared: u8,
     committed: u8,
     recorded: u8,
-    /// The driver's name and commit revision.
+    /// The attempt id that the driver is committing. `commit` holds the commit revision.
     driver: u8,
     commit: u8,
     // The participant's state.
@@ -109,8 +109,8 @@ pub(crate) enum Action {
 
 const BAD: [&str; 4] = [
     "",
-    "half applied: committed without a prepared participant",
-    "half applied: a participant aborts what is committed",
+    "partially applied: committed without a prepared participant",
+    "partially applied: a participant aborts a committed transaction",
     "applied twice",
 ];
 
@@ -197,7 +197,7 @@ impl Attempts {
             out.push((Action::Apply(item), n));
         }
         if s.changes < self.changes && s.unread == Item::None {
-            // The first proposal may be committed without being applied by the next leader yet.
+            // The first proposal may be committed but not yet applied by the next leader.
             for behind in [false, true] {
                 let mut n = *s;
                 n.changes += 1;
@@ -244,7 +244,7 @@ impl Attempts {
     }
 
     fn participant(&self, s: &State, out: &mut Vec<(Action, State)>) {
-        // A request that is done is refused: its id is known.
+        // A completed request is rejected, because its id is recorded.
         for name in (1..16).filter(|name| s.sent >> name & 1 == 1) {
             if s.locked == 0 && !s.done {
                 let mut n = *s;
@@ -314,21 +314,21 @@ impl Model for Attempts {
     fn terminal(&self, s: &State) -> Option<&'static str> {
         let over = s.prepared == 0 && s.locked == 0 && (s.committed == 0 || s.done);
         let bounded = s.index > 11 || s.granted > 9;
-        (!over && !bounded).then_some("a transaction stays prepared for ever")
+        (!over && !bounded).then_some("a transaction stays prepared forever")
     }
 }
 
-/// All of them.
+/// Returns the cases of model G.
 pub(crate) fn cases() -> Vec<Case> {
     cases! {
-        "G named by the revision of the coordinator's Prepare": Holds, RIGHT;
-        "G named by the place in the coordinator's log": Holds, RIGHT, name = Name::Index, changes = 1;
-        "G named by the place in the log, no guard": HoldsSlow, RIGHT, name = Name::Index, guard = false, changes = 1;
-        "G named by the revision, no guard, proposed once": Holds, RIGHT, guard = false, again = false;
-        "G wrong: named by the revision, no guard, proposed again": Fails("without a prepared participant"), RIGHT, guard = false;
-        "G wrong: named by the request": Fails("half applied"), RIGHT, name = Name::Request;
-        "G wrong: Decide doesn't name its Prepare": Fails("half applied"), RIGHT, decide_names = false;
-        "G wrong: no record, said by a leader that is behind": Fails("aborts what is committed"), RIGHT, confirmed = false;
-        "G wrong: record forgotten before it is confirmed": Fails("aborts what is committed"), RIGHT, kept = false;
+        "G identified by the revision of the coordinator's Prepare": Holds, RIGHT;
+        "G identified by the coordinator's log index": Holds, RIGHT, name = Name::Index, changes = 1;
+        "G identified by the log index, no guard": HoldsSlow, RIGHT, name = Name::Index, guard = false, changes = 1;
+        "G identified by the revision, no guard, proposed once": Holds, RIGHT, guard = false, again = false;
+        "G wrong: identified by the revision, no guard, proposed again": Fails("without a prepared participant"), RIGHT, guard = false;
+        "G wrong: identified by the request id": Fails("partially applied"), RIGHT, name = Name::Request;
+        "G wrong: Decide does not identify its Prepare": Fails("partially applied"), RIGHT, decide_names = false;
+        "G wrong: a lagging leader reports no record": Fails("aborts a committed transaction"), RIGHT, confirmed = false;
+        "G wrong: record removed before the acknowledgement": Fails("aborts a committed transaction"), RIGHT, kept = false;
     }
 }

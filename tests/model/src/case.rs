@@ -1,10 +1,10 @@
-//! A case: a model in one configuration, and what its search must find.
+//! Cases: each is a model in one configuration, with the expected result of its search.
 
 use std::time::Duration;
 
 use crate::checker::{Bounds, Model, Outcome, check};
 
-/// A system in one configuration, of whatever model.
+/// A type-erased model in one configuration.
 trait Checked {
     fn check(&self, bounds: Bounds) -> Outcome;
 }
@@ -15,18 +15,18 @@ impl<M: Model> Checked for M {
     }
 }
 
-/// The finding that a search must have.
+/// The expected result of a search.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Expected {
-    /// Nothing.
+    /// No violation exists.
     Holds,
-    /// Nothing, in a space too large for every run of the tests.
+    /// No violation exists, but the state space is too large for the regular test run.
     HoldsSlow,
-    /// A violation whose text contains this.
+    /// The search finds a violation whose message contains this text.
     Fails(&'static str),
 }
 
-/// See the module.
+/// A named model configuration and its expected result.
 pub(crate) struct Case {
     pub(crate) name: &'static str,
     expected: Expected,
@@ -48,8 +48,8 @@ impl Case {
         matches!(self.expected, Expected::HoldsSlow)
     }
 
-    /// Searches, prints a line, and the interleaving if it is a surprise or asked for. Whether the
-    /// outcome is the expected one.
+    /// Runs the search and prints a summary line. Also prints the counterexample if it is unexpected or `trace` is set.
+    /// Returns whether the result is the expected one.
     pub(crate) fn run(&self, bounds: Bounds, trace: bool) -> bool {
         let outcome = self.model.check(bounds);
         let wanted = match self.expected {
@@ -87,9 +87,11 @@ impl Case {
     }
 }
 
-/// Bounds of a run: `MAX_STATES` and `MAX_SECS` of the environment, or what a small machine can bear.
+/// Returns the search bounds: the environment variables `MAX_STATES` and `MAX_SECS`, or defaults that suit a small
+/// machine.
 pub(crate) fn bounds() -> Bounds {
-    /// Somebody waits for the program. Tests have the number of states as their bound: machines are slow at times.
+    /// The default time limit. It is short for interactive runs. Tests rely on the state limit instead, because
+    /// machines are sometimes slow.
     const SECONDS_MAX: u64 = if cfg!(test) { 7200 } else { 280 };
 
     let number = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
@@ -100,7 +102,7 @@ pub(crate) fn bounds() -> Bounds {
     }
 }
 
-/// Cases, one a line: `name: expected, model, field = value...`.
+/// Declares cases, one per line: `name: expected, model, field = value...`.
 macro_rules! cases {
     ($($name:literal: $expected:expr, $model:expr $(, $field:ident = $value:expr)*;)*) => {
         vec![$({

@@ -1,6 +1,5 @@
-//! Breadth-first explicit-state checker. The states of one layer are in memory; of those seen there is a
-//! 64-bit fingerprint, with that of the state it was reached from, so that a shortest counterexample can be
-//! replayed.
+//! A breadth-first explicit-state model checker. Only the current layer is held as full states. Each visited state is
+//! stored as a 64-bit fingerprint with its parent's fingerprint, so that a shortest counterexample can be replayed.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
@@ -10,17 +9,17 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// A finite system: a state, and what can happen in it.
+/// A finite transition system.
 pub(crate) trait Model: Sync {
     type State: Copy + Hash + Send + Sync;
     type Action: Debug;
     fn init(&self) -> Self::State;
-    /// All successors; a violation is marked inside the successor.
+    /// Appends all successors of a state to `out`. A violation is recorded in the successor state.
     fn next(&self, state: &Self::State, out: &mut Vec<(Self::Action, Self::State)>);
     fn violation(&self, state: &Self::State) -> Option<&'static str>;
-    /// The fault of a state that has no successor.
+    /// Returns the violation, if any, in a state that has no successor.
     fn terminal(&self, state: &Self::State) -> Option<&'static str>;
-    /// Printed behind a counterexample.
+    /// Describes the last state of a counterexample.
     fn show(&self, _state: &Self::State) -> String {
         String::new()
     }
@@ -34,21 +33,21 @@ pub(crate) struct Bounds {
     pub(crate) threads: usize,
 }
 
-/// The findings of a search.
+/// The result of a search.
 #[derive(Debug)]
 pub(crate) struct Outcome {
     pub(crate) states: u64,
     pub(crate) transitions: u64,
     pub(crate) depth: usize,
     pub(crate) terminals: u64,
-    /// Whether no state was left.
+    /// Whether the search ended without reaching a bound.
     pub(crate) complete: bool,
-    /// Violations in as few steps as can be, and the steps that lead there.
+    /// The violations at the smallest depth, each with the steps that lead to it.
     pub(crate) violations: Vec<(&'static str, Vec<String>)>,
     pub(crate) time: Duration,
 }
 
-/// Fingerprints need no second hash.
+/// An identity hasher, because fingerprints are already hashes.
 #[derive(Default)]
 struct Identity(u64);
 
@@ -66,7 +65,7 @@ impl Hasher for Identity {
     }
 }
 
-/// Gathers small fields into words before it mixes them.
+/// A hasher that packs small fields into words before mixing them.
 struct Fingerprint {
     hash: u64,
     word: u64,
@@ -102,7 +101,7 @@ impl Hasher for Fingerprint {
         }
     }
 
-    /// Fields, and the lengths of arrays. Most values are small, so they are written as varints.
+    /// Hashes `usize` fields and array lengths. Most values are small, so they are written as varints.
     #[inline]
     fn write_usize(&mut self, mut value: usize) {
         while value >= 0x80 {
@@ -112,7 +111,7 @@ impl Hasher for Fingerprint {
         self.write_u8(value as u8);
     }
 
-    /// Fields, and the discriminants of enums.
+    /// Hashes `isize` fields and enum discriminants.
     #[inline]
     fn write_isize(&mut self, value: isize) {
         self.write_usize(value.cast_unsigned());
@@ -129,13 +128,13 @@ fn fingerprint<S: Hash>(state: &S) -> u64 {
     // The leading 1 separates last words that differ only in their number of leading zero bytes.
     hasher.mix(1 << hasher.bits | hasher.word);
     hasher.mix(0x5851_F42D_4C95_7F2D);
-    // 0 is the parent of the first state.
+    // 0 is reserved for the parent of the initial state.
     hasher.finish().max(1)
 }
 
 const SHARDS: usize = 64;
 
-/// Parents by fingerprint, in shards so that threads seldom meet.
+/// The parent of each visited state, by fingerprint. The map is sharded to reduce lock contention.
 struct Seen(Vec<Mutex<HashMap<u64, u64, BuildHasherDefault<Identity>>>>);
 
 impl Seen {
@@ -143,9 +142,11 @@ impl Seen {
         Seen((0..SHARDS).map(|_| Mutex::default()).collect())
     }
 
-    /// Whether it is new.
+    /// Records a state, and returns whether it is new.
     fn insert(&self, print: u64, parent: u64) -> bool {
-        let mut shard = self.0[(print >> 58) as usize].lock().expect("no panics");
+        let mut shard = self.0[(print >> 58) as usize]
+            .lock()
+            .expect("the mutex is not poisoned");
         match shard.entry(print) {
             Entry::Occupied(_) => false,
             Entry::Vacant(entry) => {
@@ -156,7 +157,9 @@ impl Seen {
     }
 
     fn parent(&self, print: u64) -> u64 {
-        self.0[(print >> 58) as usize].lock().expect("no panics")[&print]
+        self.0[(print >> 58) as usize]
+            .lock()
+            .expect("the mutex is not poisoned")[&print]
     }
 }
 
@@ -171,7 +174,7 @@ struct Search<'a, M: Model> {
     found: Mutex<BTreeMap<&'static str, u64>>,
 }
 
-/// Searches the whole space of states, within the bounds.
+/// Explores the whole state space, within the bounds.
 #[expect(
     clippy::disallowed_methods,
     reason = "measures how long a search takes"
@@ -199,7 +202,12 @@ impl<M: Model> Search<'_, M> {
         let mut complete = true;
         while !layer.is_empty() {
             let next = self.layer(&layer);
-            if !self.found.lock().expect("no panics").is_empty() {
+            if !self
+                .found
+                .lock()
+                .expect("the mutex is not poisoned")
+                .is_empty()
+            {
                 break;
             }
             if self.is_over() {
@@ -209,8 +217,12 @@ impl<M: Model> Search<'_, M> {
             layer = next;
             depth += 1;
         }
-        // All of the last layer, so that the outcome doesn't depend on threads.
-        let found = self.found.lock().expect("no panics").clone();
+        // Report all violations in the last layer, so that the result does not depend on thread scheduling.
+        let found = self
+            .found
+            .lock()
+            .expect("the mutex is not poisoned")
+            .clone();
         Outcome {
             states: self.states.load(Ordering::Relaxed),
             transitions: self.transitions.load(Ordering::Relaxed),
@@ -237,7 +249,7 @@ impl<M: Model> Search<'_, M> {
         let worker = || {
             let (mut next, mut out) = (Vec::new(), Vec::new());
             while !self.is_over() {
-                let Some(part) = work.lock().expect("no panics").next() else {
+                let Some(part) = work.lock().expect("the mutex is not poisoned").next() else {
                     break;
                 };
                 for state in part {
@@ -251,7 +263,9 @@ impl<M: Model> Search<'_, M> {
         }
         std::thread::scope(|scope| {
             let workers: Vec<_> = (0..threads).map(|_| scope.spawn(worker)).collect();
-            let parts = workers.into_iter().map(|w| w.join().expect("no panics"));
+            let parts = workers
+                .into_iter()
+                .map(|w| w.join().expect("a worker thread panicked"));
             parts.flatten().collect()
         })
     }
@@ -282,7 +296,7 @@ impl<M: Model> Search<'_, M> {
 
     fn find(&self, violation: Option<&'static str>, print: u64) {
         if let Some(what) = violation {
-            let mut found = self.found.lock().expect("no panics");
+            let mut found = self.found.lock().expect("the mutex is not poisoned");
             let least = found.entry(what).or_insert(print);
             *least = print.min(*least);
         }
@@ -300,7 +314,7 @@ impl<M: Model> Search<'_, M> {
         for print in &path[1..] {
             self.model.next(&state, &mut out);
             let step = out.drain(..).find(|(_, n)| fingerprint(n) == *print);
-            let (action, next) = step.expect("it was found on this way");
+            let (action, next) = step.expect("the recorded path can be replayed");
             steps.push(format!("{action:?}"));
             state = next;
         }
@@ -315,7 +329,7 @@ mod tests {
 
     use super::*;
 
-    /// Counts to `LAST`, which is a violation.
+    /// A model that counts up to `LAST`, where it reports a violation.
     struct Counter;
 
     const LAST: usize = 300;
@@ -349,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_violation_behind_a_usize_field_is_found() {
+    fn states_that_differ_in_a_usize_field_are_explored() {
         let bounds = Bounds {
             states: 1000,
             time: Duration::MAX,

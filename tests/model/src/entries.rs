@@ -1,9 +1,9 @@
-//! Model F: several operations in one entry of a group's log, with consecutive revisions of one block. An
-//! operation that `apply` refuses (its key is locked, or its revision isn't above the highest applied) leaves
-//! no trace while others of the entry apply, and asks anew.
+//! Model F: several operations share one log entry, with consecutive revisions from one block. `apply` rejects an
+//! operation if its key is locked or its revision is not above the highest applied one. A rejected operation has no
+//! effect and requests a new revision, while the rest of the entry applies.
 //!
-//! One group with keys x and y; a transaction over groups locks y for a while; writes of other groups and one
-//! snapshot read make the order visible.
+//! The model has one group with keys x and y, and a cross-group transaction that temporarily locks y. Writes in other
+//! groups and one snapshot read make the order observable.
 
 use crate::case::Expected::*;
 use crate::case::{Case, cases};
@@ -12,31 +12,31 @@ use crate::checker::Model;
 const OPS: usize = 3;
 const QUEUE: usize = 2;
 
-/// The operations' keys, and the choices of the protocol.
+/// The keys of the operations, and the protocol variants.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Entries {
     keys: [u8; OPS],
-    /// Changes of the leader.
+    /// The maximum number of leader changes.
     changes: u8,
-    /// Requests that are sent again while they are under way.
+    /// The maximum number of retries of in-flight requests.
     again: u8,
     refused: Refused,
-    /// `apply` refuses what isn't above the highest revision applied.
+    /// Whether `apply` rejects a revision that is not above the highest applied one.
     guard: bool,
-    /// The guard looks once at an entry, at its first revision.
+    /// Whether the guard checks only the first revision of each entry.
     guard_once: bool,
 }
 
-/// The fate of an operation that meets a lock.
+/// The handling of an operation that encounters a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Refused {
-    /// It waits in the leader, without a revision.
+    /// The operation waits on the leader and requests a new revision.
     AsksAnew,
-    /// It waits in the leader, with its revision.
+    /// The operation waits on the leader and keeps its revision.
     KeepsRevision,
-    /// It waits in the state, with its revision.
+    /// The operation waits in the state machine and keeps its revision.
     Parked,
-    /// It asks anew, but the table of requests knows it.
+    /// The operation requests a new revision, but is recorded in the deduplication table.
     Remembered,
 }
 
@@ -53,7 +53,7 @@ const RIGHT: Entries = Entries {
 pub(crate) enum Item {
     #[default]
     None,
-    /// Operations by bits, and the first of their revisions.
+    /// A bit set of operations, and their first revision.
     Batch(u8, u8),
     Prepare,
     Commit(u8),
@@ -65,9 +65,9 @@ pub(crate) struct State {
     bad: u8,
     /// The last revision granted.
     granted: u8,
-    /// The highest of what is complete.
+    /// The highest revision of any completed operation.
     complete: u8,
-    /// By operation: what was complete when it began.
+    /// The value of `complete` when each operation started.
     floor: [u8; OPS],
     begun: u8,
     done: u8,
@@ -77,9 +77,9 @@ pub(crate) struct State {
     others: u8,
     // The leader.
     waiting: u8,
-    /// Refused with a revision that is kept, and the revisions.
+    /// The revision that each rejected operation keeps.
     kept: [u8; OPS],
-    /// The batch that is asked for; its first revision when it is granted.
+    /// The batch whose revisions were requested. `block` holds its first revision once granted.
     batch: u8,
     block: u8,
     queue: [Item; QUEUE],
@@ -89,10 +89,10 @@ pub(crate) struct State {
     parked: [u8; OPS],
     last: [u8; 2],
     locked: bool,
-    /// The transaction: 0 to come, 1 prepared, 2 decided with `commit`, 3 over.
+    /// The transaction's phase: 0 not started, 1 prepared, 2 decided at `commit`, 3 finished.
     txn: u8,
     commit: u8,
-    /// The snapshot read: 0 to come, 1 has its revision, 2 answered.
+    /// The snapshot read's phase: 0 not started, 1 revision assigned, 2 completed.
     reading: u8,
     read_at: u8,
 }
@@ -117,8 +117,8 @@ pub(crate) enum Action {
 const BAD: [&str; 6] = [
     "",
     "a write of a key is applied below an earlier one",
-    "a write is applied below a snapshot already answered",
-    "a write's revision is not above what was complete before it began",
+    "a write is applied below a snapshot that was already returned",
+    "a write's revision is not above an operation that completed before it started",
     "applied twice",
     "acknowledged, but not applied",
 ];
@@ -217,8 +217,7 @@ impl Entries {
         }
     }
 
-    /// Whether something is asked for, granted or proposed that may become applied at or below the
-    /// revision.
+    /// Whether a granted or proposed batch may still be applied at or below the revision.
     fn outstanding(s: &State, revision: u8) -> bool {
         let below = |first: u8| first > 0 && first <= revision;
         below(s.block)
@@ -277,7 +276,7 @@ impl Entries {
     }
 
     fn leader(&self, s: &State, out: &mut Vec<(Action, State)>) {
-        // What waits for a lock isn't asked for.
+        // No revision is requested for an operation that waits for a lock.
         let ready = ops(s.waiting).filter(|op| !(s.locked && self.keys[*op] == 1));
         let ready = ready.fold(0, |all, op| all | 1 << op);
         let mut n = *s;
@@ -305,7 +304,7 @@ impl Entries {
         }
     }
 
-    /// Erases what can't matter any more.
+    /// Clears fields that no longer affect behaviour, to reduce the state space.
     fn forget(s: &mut State) {
         for op in ops(s.done) {
             s.floor[op] = 0;
@@ -381,17 +380,17 @@ impl Model for Entries {
     }
 }
 
-/// All of them.
+/// Returns the cases of model F.
 pub(crate) fn cases() -> Vec<Case> {
     cases! {
-        "F repaired: entries of several operations": HoldsSlow, RIGHT;
-        "F repaired: no change of leader": Holds, RIGHT, changes = 0;
-        "F repaired: nothing sent again": Holds, RIGHT, again = 0;
-        "F guard looks at an entry's first revision": Holds, RIGHT, guard_once = true, again = 0;
+        "F correct: several operations per entry": HoldsSlow, RIGHT;
+        "F correct: no leader change": Holds, RIGHT, changes = 0;
+        "F correct: no retries": Holds, RIGHT, again = 0;
+        "F guard checks only an entry's first revision": Holds, RIGHT, guard_once = true, again = 0;
         "F no guard": Fails("below an earlier one"), RIGHT, guard = false;
-        "F wrong: refused at a lock, keeps its revision": Fails("below a snapshot"), RIGHT, refused = Refused::KeepsRevision;
-        "F wrong: refused at a lock, keeps its revision, no guard": Fails("below an earlier one"), RIGHT, refused = Refused::KeepsRevision, guard = false;
-        "F wrong: waits in the state with its revision": Fails("below"), RIGHT, refused = Refused::Parked;
-        "F wrong: refused, but remembered": Fails("acknowledged, but not applied"), RIGHT, refused = Refused::Remembered;
+        "F wrong: rejected at a lock, keeps its revision": Fails("below a snapshot"), RIGHT, refused = Refused::KeepsRevision;
+        "F wrong: rejected at a lock, keeps its revision, no guard": Fails("below an earlier one"), RIGHT, refused = Refused::KeepsRevision, guard = false;
+        "F wrong: waits in the state machine with its revision": Fails("below"), RIGHT, refused = Refused::Parked;
+        "F wrong: rejected, but recorded for deduplication": Fails("acknowledged, but not applied"), RIGHT, refused = Refused::Remembered;
     }
 }

@@ -1,8 +1,8 @@
-//! Model J: a read at revision R beside compaction at C. A reader looks at data that a compaction may be
-//! deleting; it is told `compacted`, or sees the state at R.
+//! Model J: a read at revision R runs concurrently with a compaction at C. The reader may access data that the
+//! compaction is deleting, and must either fail with `compacted` or see the state at R.
 //!
-//! Two keys with history, read one page after the other, puts, deletes of one of them, compactions, and a move of both keys
-//! to a group that has compacted less or more.
+//! The model has two keys with history, read in consecutive pages. It includes puts, deletes of one key, compactions,
+//! and a move of both keys to a group with a different compacted revision.
 
 use crate::case::Expected::*;
 use crate::case::{Case, cases};
@@ -10,37 +10,37 @@ use crate::checker::Model;
 
 const REVISIONS: usize = 4;
 
-/// The choices of the protocol.
+/// The protocol variants.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct History {
     compactions: u8,
     moves: bool,
     checks: Checks,
     publishes: Publishes,
-    /// The target's compaction floor becomes the greater of both.
+    /// Whether a move raises the target's compaction floor to the maximum of both groups.
     floor_moves: bool,
-    /// The newest version at or below C stays.
+    /// Whether compaction keeps the newest version at or below C.
     keeps_newest: bool,
 }
 
-/// The moment at which a reader looks at the group's compacted revision.
+/// The point at which a reader checks the group's compacted revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Checks {
-    /// After the data of each page.
+    /// After reading each page.
     After,
-    /// Before the data of each page.
+    /// Before reading each page.
     Before,
-    /// After the data of the first page only.
+    /// After reading the first page only.
     FirstPage,
     Never,
 }
 
-/// The moment at which a compaction's revision is seen.
+/// The point at which a compaction publishes its revision to readers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Publishes {
-    /// Before anything is deleted.
+    /// Before deleting any version.
     First,
-    /// After all is deleted.
+    /// After deleting all versions.
     Last,
 }
 
@@ -53,7 +53,7 @@ const RIGHT: History = History {
     keeps_newest: true,
 };
 
-/// A version: of which key, and whether it is a put.
+/// A version of a key: a put or a tombstone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Version {
     key: u8,
@@ -62,11 +62,11 @@ struct Version {
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
 struct Group {
-    /// Versions stored, by bits of their revisions.
+    /// The stored versions, as a bit set of revisions.
     stored: u8,
     /// The compacted revision that readers see.
     compacted: u8,
-    /// A compaction under way: its revision, and the keys still to be deleted from.
+    /// The revision of the running compaction. `keys` holds the keys that it has yet to process.
     compacting: u8,
     keys: u8,
 }
@@ -74,7 +74,7 @@ struct Group {
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct State {
     bad: u8,
-    /// All that was ever written, by revision - 1.
+    /// Every version ever written, indexed by revision - 1.
     written: [Option<Version>; REVISIONS],
     granted: u8,
     group: [Group; 2],
@@ -82,14 +82,15 @@ pub(crate) struct State {
     /// The catalog's compaction revision.
     catalog: u8,
     compactions: u8,
-    /// The reader: 0 to come, then twice the page + 1, + 1 when its data is read, 9 over.
+    /// The reader's phase: 0 not started, then three steps per page (load the compacted revision, read, check), 9
+    /// finished.
     phase: u8,
     read_at: u8,
-    /// The revision that was loaded before the page.
+    /// The compacted revision loaded before the page was read.
     loaded: u8,
-    /// The finding of the page: the revision of the version, 0 if none is there.
+    /// The revision of the version that the page returned, or 0 if there was none.
     saw: u8,
-    /// The group that the page is read from.
+    /// The group that serves the page.
     from: u8,
 }
 
@@ -108,8 +109,8 @@ pub(crate) enum Action {
 }
 
 impl History {
-    /// The newest put of the key at or below the revision among the versions; 0 if there is none, or a delete
-    /// is newer.
+    /// Returns the revision of the key's newest stored version at or below `at`, or 0 if there is none or it is a
+    /// tombstone.
     fn version(s: &State, stored: u8, key: u8, at: u8) -> u8 {
         let newest = (1..=at).rev().find(|revision| {
             let version = s.written[usize::from(*revision) - 1];
@@ -139,7 +140,7 @@ impl History {
     fn compacting(&self, s: &State, g: usize, out: &mut Vec<(Action, State)>) {
         let group = s.group[g];
         if group.compacting == 0 {
-            // The catalog's revision rises, or a group follows it.
+            // Either the catalog's compaction revision advances, or a group catches up with it.
             let first = if s.compactions < self.compactions {
                 s.catalog + 1
             } else {
@@ -270,23 +271,23 @@ impl Model for History {
     }
 
     fn violation(&self, s: &State) -> Option<&'static str> {
-        (s.bad != 0).then_some("a read at R isn't the state at R")
+        (s.bad != 0).then_some("a read at R differs from the state at R")
     }
 
     fn terminal(&self, s: &State) -> Option<&'static str> {
-        (s.phase != 9).then_some("a read never ends")
+        (s.phase != 9).then_some("a read never completes")
     }
 }
 
-/// All of them.
+/// Returns the cases of model J.
 pub(crate) fn cases() -> Vec<Case> {
     cases! {
-        "J repaired: read at R beside compaction": Holds, RIGHT;
-        "J wrong: the reader isn't told": Fails("isn't the state at R"), RIGHT, checks = Checks::Never;
-        "J wrong: compacted revision loaded before the data": Fails("isn't the state at R"), RIGHT, checks = Checks::Before;
-        "J wrong: compacted revision loaded for the first page": Fails("isn't the state at R"), RIGHT, checks = Checks::FirstPage;
-        "J wrong: compacted revision seen after the deletion": Fails("isn't the state at R"), RIGHT, publishes = Publishes::Last;
-        "J wrong: the compaction floor doesn't move": Fails("isn't the state at R"), RIGHT, floor_moves = false;
-        "J wrong: the newest version at C is deleted": Fails("isn't the state at R"), RIGHT, keeps_newest = false;
+        "J correct: read at R during compaction": Holds, RIGHT;
+        "J wrong: the reader never checks the compacted revision": Fails("differs from the state at R"), RIGHT, checks = Checks::Never;
+        "J wrong: compacted revision loaded before the data": Fails("differs from the state at R"), RIGHT, checks = Checks::Before;
+        "J wrong: compacted revision checked only for the first page": Fails("differs from the state at R"), RIGHT, checks = Checks::FirstPage;
+        "J wrong: compacted revision published after the deletion": Fails("differs from the state at R"), RIGHT, publishes = Publishes::Last;
+        "J wrong: a move does not transfer the compaction floor": Fails("differs from the state at R"), RIGHT, floor_moves = false;
+        "J wrong: the newest version at C is deleted": Fails("differs from the state at R"), RIGHT, keeps_newest = false;
     }
 }

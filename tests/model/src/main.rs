@@ -22,7 +22,7 @@ mod store;
 
 use case::Case;
 
-/// The families of cases, and a test for each.
+/// Declares the model families, and generates one test for each.
 macro_rules! families {
     ($($family:ident)*) => {
         fn cases() -> Vec<Case> {
@@ -49,7 +49,7 @@ fn main() {
         wrong += usize::from(!case.run(case::bounds(), trace));
     }
     if wrong > 0 {
-        eprintln!("{wrong} cases didn't end as they must");
+        eprintln!("{wrong} cases had an unexpected result");
         std::process::exit(1);
     }
 }
@@ -61,11 +61,14 @@ fn run(cases: &[Case]) {
         .filter(|case| !case.is_slow() && !case.run(case::bounds(), false))
         .map(|case| case.name)
         .collect();
-    assert!(wrong.is_empty(), "didn't end as they must: {wrong:?}");
+    assert!(
+        wrong.is_empty(),
+        "cases with an unexpected result: {wrong:?}"
+    );
 }
 
 #[test]
-fn names_are_unique() {
+fn case_names_are_unique() {
     let mut names: Vec<&str> = cases().iter().map(|case| case.name).collect();
     let all = names.len();
     names.sort_unstable();

@@ -1,10 +1,10 @@
-//! Model L: marks ("nothing at or below r follows") of two groups, and a watch over both that delivers a revision
-//! when both positions reached it.
+//! Model L: progress notifications ("marks": no event at or below r follows) of two groups, and a watch over both that
+//! delivers a revision once both positions have reached it.
 //!
-//! A group is a log of which a part is committed, the leader's applied prefix, its sequencer (one grant asked for
-//! or held) and the question it was asked. A change of leader keeps some of the uncommitted entries; the new leader
-//! may be behind in applying, and the deposed one may still be asked and answer from what it had. A transaction
-//! writes in both groups at one revision, granted after both leaders applied their Prepare.
+//! A group consists of a partially committed log, the leader's applied prefix, its sequencer (one requested or held
+//! grant) and its pending progress request. A leader change keeps some of the uncommitted entries. The new leader may
+//! lag in applying, and the deposed leader may still serve requests from its old state. A transaction writes to both
+//! groups at one revision, which is granted after both leaders have applied their Prepare.
 
 use crate::case::Expected::*;
 use crate::case::{Case, cases};
@@ -12,30 +12,30 @@ use crate::checker::Model;
 
 const LOG: usize = 4;
 
-/// The choices of the protocol.
+/// The protocol variants.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Marks {
     writes: [u8; 2],
     txn: bool,
     changes: [u8; 2],
-    /// Questions, per group.
+    /// The number of progress requests per group.
     questions: u8,
-    /// All that had been asked for when the question came must be settled; what was granted; what was
-    /// in flight.
+    /// Whether a mark waits for revisions that were already requested when the progress request arrived. `granted` and
+    /// `flight` do the same for granted revisions and in-flight entries.
     asked: bool,
     granted: bool,
     flight: bool,
-    /// Entries that a deposed leader had in flight are settled by its fall.
+    /// Whether a deposed leader treats its in-flight entries as resolved.
     fallen_settle: bool,
-    /// Leadership is confirmed by a round begun after the question.
+    /// Whether leadership is confirmed by a quorum round that starts after the progress request.
     confirms: bool,
-    /// A new leader's own first entry is applied before.
+    /// Whether a new leader applies the first entry of its term before it sends a mark.
     first_entry: bool,
-    /// Undecided transactions with a floor below the mark make it wait.
+    /// Whether a mark waits for undecided transactions whose floor is below it.
     undecided: bool,
-    /// All undecided ones do.
+    /// Whether a mark waits for all undecided transactions.
     all_undecided: bool,
-    /// The watch delivers up to the least position of its groups (else up to the greatest).
+    /// Whether the watch delivers up to the minimum position of its groups, rather than the maximum.
     least: bool,
 }
 
@@ -64,34 +64,35 @@ enum Item {
     Commit(u8),
 }
 
-/// The one grant under way.
+/// The state of a group's single outstanding revision grant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 enum Grant {
     #[default]
     None,
     Asked,
-    /// The oracle granted it; the leader doesn't know yet.
+    /// The oracle granted the revision, but the leader has not received it yet.
     Sent(u8),
     Held(u8),
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
 struct Question {
-    /// 0 for none.
+    /// The requested progress revision, or 0 if there is no request.
     mark: u8,
     confirmed: bool,
-    /// The grant that was under way isn't proposed yet.
+    /// Whether the grant that was outstanding on arrival has yet to be proposed.
     pending: bool,
-    /// Entries that must be applied.
+    /// The number of entries that must be applied first.
     until: u8,
 }
 
-/// The replica that answers: the leader, or the one before it.
+/// A replica that serves requests: the current leader or the deposed one.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 struct Leader {
     exists: bool,
     applied: u8,
-    /// Entries before its own first one, which is applied or not.
+    /// The number of entries inherited from earlier terms. `first` says whether the first entry of this term is
+    /// applied.
     inherited: u8,
     first: bool,
     question: Question,
@@ -103,13 +104,13 @@ struct Group {
     length: u8,
     committed: u8,
     grant: Grant,
-    /// The leader, the deposed one.
+    /// The current leader and the deposed leader.
     leaders: [Leader; 2],
     voted: bool,
     writes: u8,
     changes: u8,
     questions: u8,
-    /// The follower's.
+    /// The position of the router's follower in this group.
     position: u8,
 }
 
@@ -143,12 +144,12 @@ const LATE: u8 = 1;
 const MISSED: u8 = 2;
 const BAD: [&str; 3] = [
     "",
-    "an event is committed at or below what was delivered",
-    "what was delivered lacks an event",
+    "an event is committed at or below the delivered revision",
+    "the delivered stream misses an event",
 ];
 
 impl Marks {
-    /// Highest revision, floor of what is undecided, of the first entries.
+    /// Returns the highest revision and the floor of the undecided transaction among the first `first` entries.
     fn prefix(group: &Group, first: u8) -> (u8, Option<u8>) {
         let (mut highest, mut floor) = (0, None);
         for item in &group.log[..usize::from(first)] {
@@ -165,7 +166,8 @@ impl Marks {
         (highest, floor)
     }
 
-    /// The event of an entry, which `apply` refuses if a write isn't above all before it.
+    /// Returns the revision of an entry's event. A write that is not above all earlier revisions has none, because
+    /// `apply` rejects it.
     fn event(group: &Group, index: u8) -> Option<u8> {
         match group.log[usize::from(index)] {
             Item::Write(revision) => (revision > Self::prefix(group, index).0).then_some(revision),
@@ -174,7 +176,7 @@ impl Marks {
         }
     }
 
-    /// The changes of a group that the watch has delivered.
+    /// Returns the revision up to which the watch has delivered a group's changes.
     fn delivered(&self, s: &State, g: usize) -> u8 {
         let [a, b] = [s.groups[0].position, s.groups[1].position];
         if self.least { a.min(b) } else { a.max(b) }.max(s.groups[g].position)
@@ -304,7 +306,7 @@ impl Marks {
         }
     }
 
-    /// Questions, of the leader and of the deposed one.
+    /// Generates the progress requests to the current or the deposed leader, and their leadership confirmation.
     fn asking(&self, s: &State, g: usize, i: usize, out: &mut Vec<(Action, State)>) {
         let group = &s.groups[g];
         let (leader, deposed) = (&group.leaders[i], i == 1);
@@ -316,7 +318,7 @@ impl Marks {
                 Grant::Asked | Grant::Sent(_) => self.asked,
                 Grant::Held(_) => self.granted,
             };
-            // Its own proposals: what it inherited is behind its first entry.
+            // Only the leader's own proposals count here. The first entry of its term covers the inherited ones.
             let own = group.length > leader.inherited;
             let until = if self.flight && own && !deposed {
                 group.length
@@ -347,7 +349,7 @@ impl Marks {
         }
     }
 
-    /// Positions and marks, of the leader and of the deposed one.
+    /// Generates the positions and marks that the current or the deposed leader reports.
     fn answering(&self, s: &State, g: usize, i: usize, out: &mut Vec<(Action, State)>) {
         let group = &s.groups[g];
         let (leader, deposed) = (&group.leaders[i], i == 1);
@@ -391,7 +393,7 @@ impl Marks {
         settled && confirmed && first && !undecided
     }
 
-    /// The follower's position rises, with the events up to it of who answers.
+    /// Advances the follower's position, with the events up to it that the responding replica has applied.
     fn answer(&self, s: &State, g: usize, applied: u8, position: u8) -> State {
         let mut n = *s;
         n.groups[g].position = position;
@@ -403,7 +405,7 @@ impl Marks {
         {
             n.bad = MISSED;
         }
-        // The watch delivers what it can: is all of it there?
+        // Check that the watch has every event up to the revision that it can deliver.
         for other in 0..2 {
             let group = &n.groups[other];
             let events = (0..group.committed).filter_map(|index| Self::event(group, index));
@@ -476,14 +478,14 @@ impl Model for Marks {
         s.groups
             .iter()
             .any(unanswered)
-            .then_some("a question is never answered")
+            .then_some("a progress request never completes")
     }
 }
 
-/// All of them.
+/// Returns the cases of model L.
 pub(crate) fn cases() -> Vec<Case> {
     let late = "an event is committed at or below";
-    let lacks = "what was delivered lacks an event";
+    let lacks = "the delivered stream misses an event";
     let alone = Marks {
         txn: false,
         writes: [2, 1],
@@ -491,18 +493,18 @@ pub(crate) fn cases() -> Vec<Case> {
         ..RIGHT
     };
     cases! {
-        "L right: writes": Holds, alone;
-        "L right: transaction, a write": Holds, RIGHT;
-        "L right: transaction, a write in each group": HoldsSlow, RIGHT, writes = [1, 1];
-        "L right: transaction, leaders change in both": HoldsSlow, RIGHT, changes = [1, 1];
-        "L every undecided transaction makes a mark wait": Holds, RIGHT, changes = [0, 0], all_undecided = true;
-        "L wrong: asked-for doesn't count": Fails(late), alone, asked = false;
-        "L wrong: granted doesn't count": Fails(late), alone, granted = false;
-        "L wrong: in flight doesn't count": Fails(late), alone, flight = false;
-        "L wrong: a fall settles what is in flight": Fails(late), alone, fallen_settle = true;
-        "L wrong: no round after the question": Fails(lacks), alone, confirms = false;
-        "L wrong: a new leader marks before its first entry is applied": Fails(late), alone, first_entry = false;
-        "L wrong: undecided transactions don't count": Fails(late), RIGHT, undecided = false;
-        "L wrong: delivered up to the greatest position": Fails(late), RIGHT, least = false;
+        "L correct: writes": Holds, alone;
+        "L correct: transaction, a write": Holds, RIGHT;
+        "L correct: transaction, a write in each group": HoldsSlow, RIGHT, writes = [1, 1];
+        "L correct: transaction, leader changes in both groups": HoldsSlow, RIGHT, changes = [1, 1];
+        "L a mark waits for every undecided transaction": Holds, RIGHT, changes = [0, 0], all_undecided = true;
+        "L wrong: requested revisions are ignored": Fails(late), alone, asked = false;
+        "L wrong: granted revisions are ignored": Fails(late), alone, granted = false;
+        "L wrong: in-flight entries are ignored": Fails(late), alone, flight = false;
+        "L wrong: a deposed leader treats in-flight entries as resolved": Fails(late), alone, fallen_settle = true;
+        "L wrong: no quorum round after the progress request": Fails(lacks), alone, confirms = false;
+        "L wrong: a new leader reports progress before its first entry is applied": Fails(late), alone, first_entry = false;
+        "L wrong: undecided transactions are ignored": Fails(late), RIGHT, undecided = false;
+        "L wrong: delivered up to the maximum position": Fails(late), RIGHT, least = false;
     }
 }

@@ -1,30 +1,31 @@
-//! Model O: the end of a lease whose key moves from group to group meanwhile. The lease is at home in a third group. Who
-//! moves the key registers the other group there first; who ends the lease asks the registered groups in any order, and all of
-//! them anew if one has lost a vnode in between.
+//! Model O: a lease ends while its key moves between two groups. The lease's home is a third group. A move first
+//! registers the target group at the home. The revocation queries the registered groups in any order, and repeats the
+//! round if a group lost a vnode in the meantime.
 //!
-//! How a key comes to be attached, and what is deposed, is M's matter; how it moves is N's.
+//! Model M covers attaching keys and deposed leaders, and model N covers the move protocol.
 
 use crate::case::Expected::*;
 use crate::case::{Case, cases};
 use crate::checker::Model;
 
-/// The choices of the protocol.
+/// The protocol variants.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MovedLeases {
     moves: u8,
-    /// Puts that attach the key.
+    /// The number of puts that attach the key.
     attaches: u8,
-    /// The id is granted again after its end.
+    /// Whether the lease id is granted again after the lease ends.
     again: bool,
-    /// Who moves a key registers the group that gets it.
+    /// Whether a move registers its target group.
     registers: bool,
-    /// By the id and when it was granted, else by the id alone.
+    /// Whether a registration identifies the lease by id and grant, rather than by id alone.
     names_grant: bool,
-    /// Once more while the vnode stands still: a key may have been attached since.
+    /// Whether registration is repeated while the vnode is frozen, because a key may have been attached in the
+    /// meantime.
     registers_last: bool,
-    /// A lease that has begun to end takes no registration.
+    /// Whether a lease rejects registrations once its revocation has started.
     begin_refuses: bool,
-    /// All groups are asked anew if one of them has lost a vnode.
+    /// Whether all groups are queried again if one of them lost a vnode.
     asks_again: bool,
 }
 
@@ -51,44 +52,45 @@ enum Life {
 enum Phase {
     #[default]
     Rests,
-    /// It is copied, and served.
+    /// The vnode is being copied and is still served.
     Copies,
-    /// It stands still.
+    /// The vnode is frozen.
     Still,
-    /// The other group has it, and the old one hasn't forgotten it yet.
+    /// The target group owns the vnode, and the source has not deleted its copy yet.
     Taken,
 }
 
-/// Who ends the lease.
+/// The state of the revocation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Ender {
-    /// The groups that were registered when the end began.
+    /// The groups that were registered when the revocation started.
     groups: u8,
-    /// Those that have answered, and whether one has the key.
+    /// The groups that have responded. `found` says whether one of them has the key.
     asked: u8,
     found: bool,
-    /// The last move by which each had lost a vnode: now, and as they were asked before.
+    /// The last move in which each group lost a vnode, as reported in this round. `before` holds the previous round's
+    /// values.
     left: [u8; 2],
     before: Option<[u8; 2]>,
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct State {
-    /// How often the id was granted.
+    /// The number of times that the lease id was granted.
     grant: u8,
     life: Life,
-    /// Groups, by bits.
+    /// The registered groups, as a bit set.
     registered: u8,
     ender: Ender,
-    /// The grant that the key is attached to; 0: none.
+    /// The grant that the key is attached to, or 0 for none.
     key: u8,
-    /// The group that has it.
+    /// The group that owns the key.
     owner: u8,
     phase: Phase,
-    /// The number of the move, and the grants that it has registered.
+    /// The move number. `known` holds the grants that this move has registered.
     number: u8,
     known: u8,
-    /// What the old group hasn't forgotten.
+    /// The copy of the key that the source group has not deleted yet.
     copy: u8,
     left: [u8; 2],
     attaches: u8,
@@ -233,7 +235,7 @@ impl MovedLeases {
             out.push((Action::AskAgain, n));
             return;
         }
-        // One transaction, which waits for a vnode that stands still.
+        // The deletion is a single transaction, which waits for a frozen vnode.
         let removes = ender.found;
         if removes && s.phase == Phase::Still {
             return;
@@ -273,16 +275,16 @@ impl Model for MovedLeases {
     }
 }
 
-/// All of them.
+/// Returns the cases of model O.
 pub(crate) fn cases() -> Vec<Case> {
     let outlives = "a key outlives its lease";
     cases! {
-        "O right: a key moves there and back while its lease ends": Holds, RIGHT;
-        "O right: three moves": Holds, RIGHT, moves = 3;
-        "O wrong: the group that gets a key isn't registered": Fails(outlives), RIGHT, registers = false;
-        "O wrong: it is registered for the id alone": Fails(outlives), RIGHT, names_grant = false;
-        "O wrong: not for what is attached last": Fails(outlives), RIGHT, registers_last = false;
-        "O wrong: registered after the end has begun": Fails(outlives), RIGHT, begin_refuses = false;
-        "O wrong: each group is asked once": Fails(outlives), RIGHT, asks_again = false;
+        "O correct: a key moves there and back while its lease ends": Holds, RIGHT;
+        "O correct: three moves": Holds, RIGHT, moves = 3;
+        "O wrong: the target group is not registered": Fails(outlives), RIGHT, registers = false;
+        "O wrong: registered by lease id alone": Fails(outlives), RIGHT, names_grant = false;
+        "O wrong: no registration after the freeze": Fails(outlives), RIGHT, registers_last = false;
+        "O wrong: registered after the revocation has started": Fails(outlives), RIGHT, begin_refuses = false;
+        "O wrong: each group is queried only once": Fails(outlives), RIGHT, asks_again = false;
     }
 }

@@ -1,38 +1,39 @@
-//! Model N: who has a vnode while it moves, and what is in it. The catalog decides; the leader of the old group copies,
-//! lets the vnode stand still and asks for the flip; whoever gets no answer, or takes over, has the move begin anew under
-//! another number.
+//! Model N: ownership and content of a vnode during a move. The catalog decides the outcome. The source group's leader
+//! copies the vnode, freezes it and requests the ownership flip. A leader that gets no response, or a new leader,
+//! restarts the move under a new number.
 //!
-//! What was sent once may arrive at any time, repeatedly. A deposed leader goes on with what it remembers, and can put nothing
-//! into its group's log. The content is the number of the last write. Revisions, transactions and watches are B's matter.
+//! A message that was sent once may arrive at any time, repeatedly. A deposed leader continues from its in-memory
+//! state, but cannot append to its group's log. The content is represented by the number of the last write. Model B
+//! covers revisions, transactions and watches.
 
 use crate::case::Expected::*;
 use crate::case::{Case, cases};
 use crate::checker::Model;
 
-/// Drivers that begin to send, and numbers of moves: above all that the cases need.
+/// The bound on drivers that start sending. Like the bound on move numbers below, it exceeds what any case needs.
 const SENDERS: usize = 7;
 const NUMBERS: u8 = 7;
 
-/// The choices of the protocol.
+/// The protocol variants.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moves {
     moves: u8,
     writes: u8,
-    /// Changes of leaders, in both groups together.
+    /// The maximum number of leader changes in both groups combined.
     changes: u8,
-    /// Moves that a driver takes back.
+    /// The maximum number of moves that are rolled back.
     failures: u8,
-    /// A move that is taken back gets another number.
+    /// Whether a move gets a new number after a rollback.
     renumbers: bool,
-    /// A vnode is served again only after the catalog has said what became of its move.
+    /// Whether a vnode is served again only after the catalog has reported the outcome of its move.
     asks: bool,
-    /// The vnode stands still before the last part is read.
+    /// Whether the vnode is frozen before the last chunk is read.
     still_first: bool,
-    /// Content counts only from the driver that adopted last.
+    /// Whether the target accepts content only from the driver that adopted last.
     fenced: bool,
-    /// Whether a move is over is asked of the catalog, not read from a map that may be old.
+    /// Whether the end of a move is confirmed with the catalog, rather than read from a possibly stale map.
     confirmed: bool,
-    /// A group that has taken a vnode lets no late word of that move in.
+    /// Whether a group that has taken ownership of a vnode rejects late messages of that move.
     remembers: bool,
 }
 
@@ -72,37 +73,37 @@ pub(crate) enum Phase {
     Forgets,
 }
 
-/// A leader of the old group.
+/// A leader of the source group, which drives the move.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 struct Driver {
     phase: Phase,
     number: u8,
     name: u8,
-    /// What is in the vnode as a deposed leader knows it.
+    /// The content of the vnode as last seen by a deposed leader.
     seen: u8,
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
 struct Group {
     hold: Hold,
-    /// The move that the vnode is in the hands of.
+    /// The number of the move that holds the vnode.
     number: u8,
     content: u8,
-    /// Of what arrives: who sends it, and how many parts are there.
+    /// The sender of the incoming content. `parts` counts the chunks received.
     sender: u8,
     parts: u8,
     taken: u8,
-    /// The leader, and the one before.
+    /// The current leader and the deposed leader.
     drivers: [Driver; 2],
 }
 
-/// All that a driver has sent under one name; 0: not yet.
+/// The messages that a driver has sent under one sender id. A field is 0 until its message is sent.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 struct Sent {
     number: u8,
-    /// 1 + the content.
+    /// The first chunk: 1 + the content.
     first: u8,
-    /// 1: nothing has changed since; 2 + the content.
+    /// The last chunk: 1 if nothing changed since the first, otherwise 2 + the content.
     last: u8,
 }
 
@@ -110,14 +111,14 @@ struct Sent {
 pub(crate) struct State {
     // The catalog.
     owner: u8,
-    /// 0: nothing moves.
+    /// The number of the current move, or 0 if there is none.
     number: u8,
     flipped: bool,
     next: u8,
-    /// By number: the old group, whether it ever flipped.
+    /// The source group of each move, as a bit set by move number. `given` records the moves that flipped.
     from: u8,
     given: u8,
-    // Messages to the catalog, by number.
+    // Messages to the catalog, by move number.
     flips: u8,
     backs: u8,
     ends: u8,
@@ -197,7 +198,7 @@ impl Moves {
             out.push((Action::Flip { number }, n));
         }
         if !s.flipped && s.failures < self.failures {
-            // An operator wants it.
+            // An operator cancels the move.
             let mut n = *s;
             n.failures += 1;
             n.number = 0;
@@ -221,7 +222,7 @@ impl Moves {
         }
     }
 
-    /// What arrives at the new group.
+    /// Generates the message deliveries at the target group.
     fn arriving(&self, s: &State, out: &mut Vec<(Action, State)>) {
         for (sender, sent) in s
             .sent
@@ -288,7 +289,7 @@ impl Moves {
         usize::from(1 - (s.from >> number & 1))
     }
 
-    /// What a leader does about moves that it doesn't find in its map.
+    /// Generates a leader's cleanup of moves that are missing from its map.
     fn cleaning(&self, s: &State, g: usize, out: &mut Vec<(Action, State)>) {
         let group = s.groups[g];
         let is_over = group.number != s.number || !self.confirmed;
@@ -304,7 +305,7 @@ impl Moves {
         }
     }
 
-    /// A step of a driver to another phase.
+    /// Returns the transition of a driver to another phase.
     fn step(
         s: &State,
         (g, i): (usize, usize),
@@ -323,7 +324,7 @@ impl Moves {
         (Action::Drive { group, deposed, to }, n)
     }
 
-    /// A leader finds a move in its map.
+    /// Starts a driver when a leader finds a move in its map.
     fn beginning(&self, s: &State, g: usize, out: &mut Vec<(Action, State)>) {
         let (group, number) = (s.groups[g], s.number);
         let is_idle = group.drivers[0].phase == Phase::Idle;
@@ -349,7 +350,7 @@ impl Moves {
         }
     }
 
-    /// Tells what is in the vnode, up to the question for the flip.
+    /// Sends the content of the vnode, up to the flip request.
     fn telling(&self, s: &State, at: (usize, usize), out: &mut Vec<(Action, State)>) {
         let (g, leads) = (at.0, at.1 == 0);
         let (group, other) = (s.groups[g], s.groups[1 - g]);
@@ -387,7 +388,7 @@ impl Moves {
         });
     }
 
-    /// Hears what became of the move, and ends it.
+    /// Learns the outcome of the move and completes it.
     fn giving(&self, s: &State, at: (usize, usize), out: &mut Vec<(Action, State)>) {
         let (g, leads) = (at.0, at.1 == 0);
         let driver = s.groups[g].drivers[at.1];
@@ -412,7 +413,7 @@ impl Moves {
         });
     }
 
-    /// It may do so whenever the vnode stands still.
+    /// Abandons the move, which a driver may do at any time while the vnode is frozen.
     fn giving_up(&self, s: &State, at: (usize, usize), out: &mut Vec<(Action, State)>) {
         let driver = s.groups[at.0].drivers[at.1];
         let is_late = matches!(driver.phase, Phase::Still | Phase::Ends | Phase::Flips);
@@ -485,7 +486,7 @@ impl Model for Moves {
     fn violation(&self, s: &State) -> Option<&'static str> {
         let owners = s.groups.iter().filter(|group| group.hold == Hold::Owned);
         if owners.clone().count() > 1 {
-            return Some("two groups have the vnode");
+            return Some("two groups own the vnode");
         }
         let lacks = |group: &Group| group.content != s.written;
         owners.clone().any(lacks).then_some("writes are lost")
@@ -494,23 +495,23 @@ impl Model for Moves {
     fn terminal(&self, s: &State) -> Option<&'static str> {
         let is_served = s.groups.iter().any(|group| group.hold == Hold::Owned);
         let is_over = s.number == 0 && is_served;
-        (!is_over).then_some("a move never ends")
+        (!is_over).then_some("a move never completes")
     }
 }
 
-/// All of them.
+/// Returns the cases of model N.
 pub(crate) fn cases() -> Vec<Case> {
-    let two = "two groups have the vnode";
+    let two = "two groups own the vnode";
     let lost = "writes are lost";
     cases! {
-        "N right: a move": Holds, RIGHT;
-        "N right: a move, leaders change twice": Holds, RIGHT, changes = 2, writes = 1;
-        "N right: there and back": Holds, RIGHT, moves = 2;
-        "N wrong: a move that is taken back keeps its number": Fails(two), RIGHT, renumbers = false;
-        "N wrong: served again before the catalog has answered": Fails(two), RIGHT, asks = false;
-        "N wrong: the rest is read before the vnode stands still": Fails(lost), RIGHT, still_first = false;
-        "N wrong: content of any driver counts": Fails(lost), RIGHT, fenced = false;
-        "N wrong: a map that doesn't show the move is believed": Fails(two), RIGHT, confirmed = false;
-        "N wrong: late words of a move that ended count": Fails(two), RIGHT, moves = 2, remembers = false;
+        "N correct: a move": Holds, RIGHT;
+        "N correct: a move with two leader changes": Holds, RIGHT, changes = 2, writes = 1;
+        "N correct: a move there and back": Holds, RIGHT, moves = 2;
+        "N wrong: a move keeps its number after a rollback": Fails(two), RIGHT, renumbers = false;
+        "N wrong: served again before the catalog has responded": Fails(two), RIGHT, asks = false;
+        "N wrong: the last chunk is read before the freeze": Fails(lost), RIGHT, still_first = false;
+        "N wrong: content is accepted from any driver": Fails(lost), RIGHT, fenced = false;
+        "N wrong: a stale map without the move is trusted": Fails(two), RIGHT, confirmed = false;
+        "N wrong: late messages of a completed move are accepted": Fails(two), RIGHT, moves = 2, remembers = false;
     }
 }

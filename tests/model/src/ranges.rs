@@ -1,9 +1,10 @@
-//! Model I: transactions over two groups with range reads and deletes, compares and branches. Prepare evaluates
-//! the compares of its group and takes locks: shared for ranges compared or read, exclusive for what *any*
-//! branch writes or deletes; both also for keys of a range that don't exist. Decide carries the path, found
-//! from all compares before any write.
+//! Model I: transactions over two groups with range reads, range deletes, compares and branches. Prepare evaluates the
+//! compares of its group and takes locks: shared locks on the ranges compared or read, and exclusive locks on
+//! everything that *any* branch writes or deletes. Both kinds also cover the missing keys of a range. Decide carries
+//! the chosen branch, which is determined from all compares before any write.
 //!
-//! Two keys in each of two groups, two transactions, plain writes and deletes between, a snapshot read.
+//! The model has two keys in each of two groups, two transactions, interleaved plain puts and deletes, and a snapshot
+//! read.
 
 use crate::case::Expected::*;
 use crate::case::{Case, cases};
@@ -12,11 +13,11 @@ use crate::checker::Model;
 const TXNS: usize = 2;
 const KEYS: usize = 4;
 const WRITES: usize = 2;
-/// Keys by bits: 0 and 1 in group 0, 2 and 3 in group 1.
+/// A bit set of keys. Keys 0 and 1 are in group 0, and keys 2 and 3 are in group 1.
 type Keys = u8;
 const GROUP: [Keys; 2] = [0b0011, 0b1100];
 
-/// One way through a transaction: ranges read, ranges deleted, keys put.
+/// One branch of a transaction: the ranges read, the ranges deleted and the keys put.
 #[derive(Clone, Copy, Debug, Default)]
 struct Branch {
     read: Keys,
@@ -24,7 +25,7 @@ struct Branch {
     put: Keys,
 }
 
-/// If no key of the range exists, `then`, else `otherwise`.
+/// A transaction that runs `then` if no key in the compared range exists, and `otherwise` if one does.
 #[derive(Clone, Copy, Debug, Default)]
 struct Txn {
     compare: Keys,
@@ -32,22 +33,22 @@ struct Txn {
     otherwise: Branch,
 }
 
-/// The transactions, the keys that exist at first, the plain writes, and the choices of the protocol.
+/// The transactions, the initial keys, the plain writes and the protocol variants.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ranges {
     txns: [Txn; TXNS],
     exist: Keys,
-    /// Puts by bits, deletes by bits; each once.
+    /// The keys to put and the keys to delete, once each.
     plain: [Keys; WRITES],
     snapshot: bool,
-    /// Locks hold for the keys of a range that don't exist, too.
+    /// Whether locks also cover the missing keys of a range.
     range_locks: bool,
     branches: Branches,
-    /// Reads and compares take locks.
+    /// Whether reads and compares take shared locks.
     shared: bool,
-    /// Exclusive locks stop snapshot reads.
+    /// Whether exclusive locks block snapshot reads.
     stops_reads: bool,
-    /// The path is found before any write; else each group finds its own at its commit.
+    /// Whether the branch is chosen before any write. Otherwise each group chooses at its own commit.
     path_first: bool,
 }
 
@@ -55,29 +56,29 @@ pub(crate) struct Ranges {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Branches {
     Both,
-    /// The one that is taken as long as nothing changes.
+    /// Only the branch that is taken if nothing changes.
     Expected,
     Then,
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
 struct Progress {
-    /// 0 to come, 1 prepared in group 0, 2 in both, 3 has its revision, 4 decided: group 0 has committed, 5
-    /// over, 6 aborting.
+    /// The phase: 0 not started, 1 prepared in group 0, 2 prepared in both, 3 revision assigned, 4 decided (group 0 has
+    /// committed), 5 finished. An abort returns to 0.
     phase: u8,
-    /// The revision of the commit.
+    /// The commit revision.
     at: u8,
-    /// Whether the compare held at Prepare, and the path that group 0 took.
+    /// Whether the compare succeeded at Prepare. `took` is the branch that group 0 took.
     holds: bool,
     took: bool,
-    /// Locks: shared, exclusive.
+    /// The shared and the exclusive locks.
     locks: [Keys; 2],
     /// The contents of the ranges when they were read.
     saw: [Seen; 2],
     aborted: bool,
 }
 
-/// The last revision of each key as a transaction saw it.
+/// The modification revision of each key, as observed by a transaction.
 type Seen = [u8; KEYS];
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
@@ -85,14 +86,15 @@ pub(crate) struct State {
     bad: u8,
     granted: u8,
     exist: Keys,
-    /// The last revision of each key, of a put or a delete.
+    /// The revision of the last put or delete of each key.
     last: [u8; KEYS],
     highest: [u8; 2],
     txns: [Progress; TXNS],
-    /// Plain writes that came, and the grants they hold (by key).
+    /// The plain writes that have started. `held` has their granted revisions, by key.
     came: [Keys; WRITES],
     held: [[u8; KEYS]; WRITES],
-    /// Snapshot: 0 to come, 1 has its revision, then the groups that answered by bits, above.
+    /// The snapshot read's phase: 0 not started, 1 revision assigned. `answered` is the bit set of groups that have
+    /// responded.
     reading: u8,
     read_at: u8,
     answered: u8,
@@ -136,9 +138,9 @@ pub(crate) enum Action {
 const BAD: [&str; 5] = [
     "",
     "a write of a key is applied below an earlier one",
-    "what a transaction saw changed before its commit",
+    "a transaction's read set changed before its commit",
     "the groups took different branches",
-    "a write is applied below a snapshot already answered",
+    "a write is applied below a snapshot that was already returned",
 ];
 
 fn keys(of: Keys) -> impl Iterator<Item = usize> {
@@ -159,7 +161,7 @@ impl Ranges {
         s.exist |= u8::from(put) << key;
     }
 
-    /// The branches that a Prepare in the group locks.
+    /// Returns the branches that a Prepare locks.
     fn locked_branches(&self, txn: Txn, holds: bool) -> [Branch; 2] {
         match self.branches {
             Branches::Both => [txn.then, txn.otherwise],
@@ -199,7 +201,7 @@ impl Ranges {
         Some(n)
     }
 
-    /// The locks of others than the transaction: shared, exclusive.
+    /// Returns the shared and the exclusive locks of all transactions except `but`.
     fn locks(&self, s: &State, but: usize) -> [Keys; 2] {
         let others = (0..TXNS).filter(|t| *t != but).map(|t| s.txns[t].locks);
         others.fold([0; 2], |all, one| [all[0] | one[0], all[1] | one[1]])
@@ -218,7 +220,7 @@ impl Ranges {
             s.bad = 3;
         }
         let branch = if path { txn.then } else { txn.otherwise };
-        // All that it saw is as it was: no key of a range came, changed or went.
+        // The read set must be unchanged: no key in a range was created, modified or deleted.
         for key in keys((txn.compare | branch.read | branch.delete) & mine) {
             if s.last[key] != now.saw[group][key] {
                 s.bad = 2;
@@ -237,7 +239,7 @@ impl Ranges {
         path
     }
 
-    /// Dense revisions, so that states that differ in nothing else are one.
+    /// Renumbers revisions densely, to merge states that differ only in their numbering.
     fn renumber(s: &mut State) {
         let mut used = 1_u64;
         Self::revisions(s, |revision| used |= 1 << *revision);
@@ -325,7 +327,7 @@ impl Ranges {
                 let refused = revision <= s.highest[key / 2] || locked;
                 n.held[kind][key] = 0;
                 if refused {
-                    // It asks anew.
+                    // The write requests a new revision.
                     n.came[kind] &= !bit;
                 } else {
                     self.write(&mut n, key, !delete, revision);
@@ -409,7 +411,7 @@ impl Model for Ranges {
 
     fn terminal(&self, s: &State) -> Option<&'static str> {
         let over = s.txns.iter().all(|txn| txn.phase == 5);
-        (!over).then_some("a transaction never ends")
+        (!over).then_some("a transaction never completes")
     }
 }
 
@@ -419,7 +421,7 @@ const NONE: Branch = Branch {
     put: 0,
 };
 
-/// If nothing is in group 0: puts key 0 and reads group 1. Else: deletes group 1 and puts key 1.
+/// If group 0 is empty, puts key 0 and reads group 1. Otherwise deletes group 1's keys and puts key 1.
 const FIRST: Txn = Txn {
     compare: 0b0011,
     then: Branch {
@@ -434,7 +436,7 @@ const FIRST: Txn = Txn {
     },
 };
 
-/// If nothing is in group 1: puts key 2 and reads group 0. Else: deletes group 0.
+/// If group 1 is empty, puts key 2 and reads group 0. Otherwise deletes group 0's keys.
 const SECOND: Txn = Txn {
     compare: 0b1100,
     then: Branch {
@@ -448,7 +450,7 @@ const SECOND: Txn = Txn {
     },
 };
 
-/// If nothing is in group 1: puts key 2. Else: deletes group 0. What one branch touches, the other doesn't.
+/// If group 1 is empty, puts key 2. Otherwise deletes group 0's keys. The branches access disjoint keys.
 const APART: Txn = Txn {
     compare: 0b1100,
     then: Branch {
@@ -473,19 +475,19 @@ const RIGHT: Ranges = Ranges {
     path_first: true,
 };
 
-/// All of them.
+/// Returns the cases of model I.
 pub(crate) fn cases() -> Vec<Case> {
     cases! {
-        "I repaired: ranges and branches": Holds, RIGHT;
-        "I repaired: four plain writes": Holds, RIGHT, exist = 0b1001, plain = [0b0110, 0b1001];
-        "I repaired: branches apart": Holds, RIGHT, txns = [APART, FIRST], plain = [0b0010, 0b1001];
-        "I repaired: empty at first": Holds, RIGHT, exist = 0, plain = [0b1010, 0b0010];
-        "I wrong: only keys that exist are locked": Fails("what a transaction saw changed"), RIGHT, range_locks = false;
-        "I wrong: only `then` is locked": Fails("what a transaction saw changed"), RIGHT, branches = Branches::Then, txns = [APART, FIRST], snapshot = false;
+        "I correct: ranges and branches": Holds, RIGHT;
+        "I correct: four plain writes": Holds, RIGHT, exist = 0b1001, plain = [0b0110, 0b1001];
+        "I correct: disjoint branches": Holds, RIGHT, txns = [APART, FIRST], plain = [0b0010, 0b1001];
+        "I correct: initially empty": Holds, RIGHT, exist = 0, plain = [0b1010, 0b0010];
+        "I wrong: only existing keys are locked": Fails("read set changed"), RIGHT, range_locks = false;
+        "I wrong: only `then` is locked": Fails("read set changed"), RIGHT, branches = Branches::Then, txns = [APART, FIRST], snapshot = false;
         "I wrong: only `then` is locked, snapshot": Fails("below a snapshot"), RIGHT, branches = Branches::Then, exist = 0b0001, plain = [0, 0];
-        "I wrong: only the expected branch is locked": Fails("what a transaction saw changed"), RIGHT, branches = Branches::Expected, txns = [APART, FIRST], snapshot = false;
-        "I wrong: compares and reads don't lock": Fails("what a transaction saw changed"), RIGHT, shared = false;
-        "I wrong: exclusive locks don't stop reads": Fails("below a snapshot"), RIGHT, stops_reads = false;
+        "I wrong: only the expected branch is locked": Fails("read set changed"), RIGHT, branches = Branches::Expected, txns = [APART, FIRST], snapshot = false;
+        "I wrong: compares and reads take no locks": Fails("read set changed"), RIGHT, shared = false;
+        "I wrong: exclusive locks do not block reads": Fails("below a snapshot"), RIGHT, stops_reads = false;
         "I wrong: compares after the first write": Fails("different branches"), RIGHT, path_first = false;
     }
 }

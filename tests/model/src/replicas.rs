@@ -1,34 +1,34 @@
-//! Model P: a group of A, B and C gets D instead of C. A small Raft with joint consensus: entries, elections, a leader that is
-//! deposed and doesn't know it. When the group says that C has left, C is wiped; its node may start again with an old map,
-//! which has C still.
+//! Model P: a group of A, B and C replaces C with D. The model is a small Raft with joint consensus, log entries,
+//! elections, and a deposed leader that still believes that it leads. C is wiped once the group confirms its removal,
+//! and its node may restart with a stale map that still lists C.
 //!
-//! How the catalog comes to want that is no matter of safety: whoever leads may begin the change at any time.
+//! Safety does not depend on why the catalog requests the change, so any leader may start it at any time.
 
 use crate::case::Expected::*;
 use crate::case::{Case, cases};
 use crate::checker::Model;
 
-/// Replicas by bits: A, B, C and D.
+/// The old members, as a bit set of A, B, C and D.
 const OLD: u8 = 0b0111;
 const NEW: u8 = 0b1011;
 const C: usize = 2;
 const REPLICAS: usize = 4;
-/// Entries of a log.
+/// The maximum number of entries in a log.
 const LEN: usize = 3;
 
 const WRITE: u8 = 1;
 const JOINT: u8 = 2;
 const FINAL: u8 = 3;
 
-/// The choices of the protocol.
+/// The protocol variants.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Replicas {
     terms: u8,
-    /// Between the old members and the new ones a majority of each has to agree.
+    /// Whether the change uses joint consensus, which requires a majority of both the old and the new members.
     joint: bool,
-    /// A replica is wiped when the group has confirmed that it is no member, else as soon as a map says that it is to go.
+    /// Whether a replica is wiped only after the group confirms its removal, rather than as soon as a map schedules it.
     wipes_confirmed: bool,
-    /// A replica that was wiped never starts again.
+    /// Whether a wiped replica is prevented from restarting.
     born_once: bool,
 }
 
@@ -39,7 +39,7 @@ const RIGHT: Replicas = Replicas {
     born_once: true,
 };
 
-/// Entries with the term in the upper bits; 0: none.
+/// A log. Each entry has its term in the upper bits, and 0 marks an empty slot.
 type Log = [u8; LEN];
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
@@ -52,9 +52,9 @@ struct Replica {
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct State {
     replicas: [Replica; REPLICAS],
-    /// The leader of each term, counted from 1; 0: none.
+    /// The leader of each term, numbered from 1, or 0 for none.
     leads: [u8; 4],
-    /// All that somebody was told is committed.
+    /// The entries that any leader has reported as committed.
     committed: Log,
     is_lost: bool,
 }
@@ -79,13 +79,13 @@ fn starts_with(log: &Log, other: &Log) -> bool {
     log[..count] == other[..count]
 }
 
-/// The last word of a log about the members.
+/// Returns the kind of the latest membership entry in a log.
 fn members(log: &Log) -> u8 {
     let mut kinds = log.iter().map(|entry| entry & 3);
     kinds.rfind(|kind| *kind >= JOINT).unwrap_or(WRITE)
 }
 
-/// Whether some replicas can decide, by a log.
+/// Whether the given replicas form a quorum under a log's membership.
 fn is_quorum(log: &Log, some: u8) -> bool {
     let most = |all: u8| 2 * (all & some).count_ones() > all.count_ones();
     match members(log) {
@@ -95,7 +95,7 @@ fn is_quorum(log: &Log, some: u8) -> bool {
     }
 }
 
-/// Logs compare by the term of the last entry, then by length.
+/// Returns the key by which logs are compared: the term of the last entry, then the length.
 fn age(log: &Log) -> (u8, usize) {
     let count = len(log);
     (log[..count].last().map_or(0, |entry| entry >> 2), count)
@@ -165,7 +165,7 @@ impl Replicas {
                 out.push((Action::Send { leader, to }, n));
             }
         }
-        // What is of its own term takes all before it along.
+        // Committing an entry of the leader's own term also commits all earlier entries.
         let own = (1..=count).filter(|entries| one.log[entries - 1] >> 2 == one.term);
         for entries in own.filter(|entries| *entries > len(&s.committed)) {
             let mut log = Log::default();
@@ -182,7 +182,7 @@ impl Replicas {
         }
     }
 
-    /// The node of C hears that it is to go.
+    /// Generates the wipe of C once its node learns of the removal, and its restart.
     fn leaving(&self, s: &State, out: &mut Vec<(Action, State)>) {
         let mut n = *s;
         if s.replicas[C].is_wiped {
@@ -233,7 +233,7 @@ impl Model for Replicas {
         self.elections(s, out);
         for (term, leader) in (1..).zip(s.leads.iter().take_while(|leader| **leader != 0)) {
             let leader = usize::from(*leader) - 1;
-            // Until it hears of a later one.
+            // A leader keeps acting until it learns of a later term.
             if s.replicas[leader].term == term && !s.replicas[leader].is_wiped {
                 self.lead(s, leader, out);
             }
@@ -250,14 +250,14 @@ impl Model for Replicas {
     }
 }
 
-/// All of them.
+/// Returns the cases of model P.
 pub(crate) fn cases() -> Vec<Case> {
     let lost = "a committed entry is lost";
     cases! {
-        "P right: D comes in the place of C": Holds, RIGHT;
-        "P right: C is wiped too early, and doesn't come back": Holds, RIGHT, wipes_confirmed = false, terms = 2;
-        "P wrong: from the old members to the new ones at once": Fails(lost), RIGHT, joint = false;
-        "P wrong: C starts again with nothing": Fails(lost), RIGHT, born_once = false;
-        "P wrong: the same while it is a member": Fails(lost), RIGHT, born_once = false, wipes_confirmed = false;
+        "P correct: D replaces C": Holds, RIGHT;
+        "P correct: C is wiped too early, but never restarts": Holds, RIGHT, wipes_confirmed = false, terms = 2;
+        "P wrong: membership changes without joint consensus": Fails(lost), RIGHT, joint = false;
+        "P wrong: C restarts with an empty state": Fails(lost), RIGHT, born_once = false;
+        "P wrong: C restarts with an empty state while still a member": Fails(lost), RIGHT, born_once = false, wipes_confirmed = false;
     }
 }

@@ -1,9 +1,9 @@
-//! Model H: de-duplication with a request floor, and a home vnode that moves between two groups. Requests carry
-//! a stamp, the revision that was current when they were first sent; a group forgets only entries stamped below
-//! its floor, and refuses requests stamped below it.
+//! Model H: request deduplication with a floor, and a home vnode that moves between two groups. Each request carries a
+//! stamp, which is the revision that was current when it was first sent. A group evicts only the entries stamped below
+//! its floor, and rejects requests stamped below it.
 //!
-//! Two requests of one vnode, each sent up to twice; the copies arrive at any time, at either group. A group
-//! has applied state and proposals in flight.
+//! The model has two requests for one vnode, each sent up to twice. The copies arrive at any time, at either group. A
+//! group has applied state and in-flight proposals.
 
 use crate::case::Expected::*;
 use crate::case::{Case, cases};
@@ -12,54 +12,54 @@ use crate::checker::Model;
 const REQUESTS: usize = 2;
 const QUEUE: usize = 2;
 
-/// The choices of the protocol.
+/// The protocol variants.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Requests {
-    /// Whether the vnode moves from group 0 to group 1, and back.
+    /// The number of vnode moves: from group 0 to group 1, and then back.
     moves: u8,
-    /// The number of times that a floor rises.
+    /// The number of times that a floor is raised.
     rises: u8,
     floor: Floor,
     stamp: Stamp,
-    /// The home is the vnode of the smallest key; else the map decides, and a router with another map sends
-    /// the request to group 1, which owns another of its keys.
+    /// Whether the home is the vnode of the smallest key. Otherwise the map decides, and a router with a different map
+    /// sends the request to group 1, which owns another of its keys.
     home_by_bytes: bool,
-    /// The floor is looked at in `apply`, else when the request arrives.
+    /// Whether the floor is checked in `apply`, rather than when the request arrives.
     in_apply: bool,
-    /// Entries move with the vnode before it is owned.
+    /// Whether deduplication entries move with the vnode before the target owns it.
     entries_move: bool,
-    /// The target's floor becomes the greater of both.
+    /// Whether a move raises the target's floor to the maximum of both groups.
     floor_moves: bool,
     unknown: Unknown,
 }
 
-/// The refusals that mean `unknown`.
+/// The rejections that are reported as an `unknown` outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Unknown {
     Never,
-    /// If this copy wasn't the first.
+    /// The rejection of any copy but the first.
     SentBefore,
-    /// If another copy was sent, before this one or after it: only the sender knows.
+    /// The rejection of a request that was sent more than once, before or after this copy. Only the sender knows this.
     SentTwice,
 }
 
 /// The effect of a floor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Floor {
-    /// Below it entries are forgotten and requests refused.
+    /// Entries below the floor are evicted, and requests below it are rejected.
     Refuses,
-    /// Below it entries are forgotten.
+    /// Entries below the floor are evicted, but no request is rejected.
     Forgets,
-    /// At it entries are forgotten too; requests are refused below it.
+    /// Entries at the floor are evicted too, but only requests below it are rejected.
     OffByOne,
 }
 
-/// The stamp of a request.
+/// The choice of a request's stamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stamp {
-    /// A revision that was current when it was first sent.
+    /// The revision that was current when the request was first sent.
     First,
-    /// One that was current when this copy was sent.
+    /// The revision that was current when this copy was sent.
     Copy,
 }
 
@@ -75,16 +75,16 @@ const RIGHT: Requests = Requests {
     unknown: Unknown::SentTwice,
 };
 
-/// A copy of a request: 0 not sent, else its stamp + 1.
+/// The in-flight copies of a request: 0 for none, otherwise the stamp + 1.
 type Copies = [u8; 2];
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) enum Item {
     #[default]
     None,
-    /// Request, stamp, whether it had been sent before.
+    /// A request, its stamp, and whether it is a retry.
     Run(u8, u8, bool),
-    /// The floor rises to this.
+    /// Raises the floor to this revision.
     Floor(u8),
     Freeze,
 }
@@ -93,10 +93,10 @@ pub(crate) enum Item {
 struct Group {
     queue: [Item; QUEUE],
     floor: u8,
-    /// Requests whose entries are here, by bits, and their stamps.
+    /// The requests that have a deduplication entry, as a bit set. `stamps` holds their stamps.
     known: u8,
     stamps: [u8; REQUESTS],
-    /// Whether the vnode is here: 0 no, 1 owned, 2 frozen.
+    /// The ownership of the vnode: 0 not owned, 1 owned, 2 frozen.
     owns: u8,
 }
 
@@ -110,7 +110,7 @@ pub(crate) struct State {
     sent: [u8; REQUESTS],
     first: [u8; REQUESTS],
     applied: u8,
-    /// Requests whose client was told that they didn't run.
+    /// The requests that were reported to the client as not applied.
     denied: u8,
     rises: u8,
     moves: u8,
@@ -131,7 +131,7 @@ pub(crate) enum Action {
 const BAD: [&str; 3] = [
     "",
     "applied twice",
-    "the client was told that it didn't run, but it did",
+    "an applied request was reported as not applied",
 ];
 
 impl Requests {
@@ -139,11 +139,11 @@ impl Requests {
         let (bit, group) = (1 << request, &mut s.group[g]);
         let owned = group.owns == 1 || !self.home_by_bytes && g == 1;
         if !owned || group.known & bit != 0 {
-            return; // moved, or answered with the outcome
+            return; // The vnode has moved, or the recorded outcome is returned.
         }
         let refuses = self.floor != Floor::Forgets && self.in_apply;
         if refuses && stamp < group.floor {
-            // `expired`: this copy doesn't run; `unknown` if another may have.
+            // This copy is rejected as `expired`, or as `unknown` if another copy may have been applied.
             let another = match self.unknown {
                 Unknown::Never => false,
                 Unknown::SentBefore => before,
@@ -257,7 +257,7 @@ impl Requests {
                 Item::Freeze => n.group[g].owns = 2,
             }
             out.push((Action::Apply { group: g, item }, n));
-            // What is in flight may be lost with its leader.
+            // In-flight proposals may be lost in a leader change.
             let mut n = *s;
             n.group[g].queue = [Item::None; QUEUE];
             out.push((Action::LeaderChange { group: g }, n));
@@ -310,23 +310,23 @@ impl Model for Requests {
 
     fn terminal(&self, s: &State) -> Option<&'static str> {
         let frozen = s.group.iter().any(|group| group.owns == 2);
-        frozen.then_some("a move never ends")
+        frozen.then_some("a move never completes")
     }
 }
 
-/// All of them.
+/// Returns the cases of model H.
 pub(crate) fn cases() -> Vec<Case> {
     cases! {
-        "H repaired: a floor, a move": Holds, RIGHT;
-        "H repaired: a move there and back": Holds, RIGHT, moves = 2;
-        "H wrong: forgets, refuses nothing": Fails("applied twice"), RIGHT, floor = Floor::Forgets, moves = 0;
-        "H wrong: forgets at the floor, refuses below it": Fails("applied twice"), RIGHT, floor = Floor::OffByOne, moves = 0;
+        "H correct: a floor and a move": Holds, RIGHT;
+        "H correct: a move there and back": Holds, RIGHT, moves = 2;
+        "H wrong: evicts entries, rejects nothing": Fails("applied twice"), RIGHT, floor = Floor::Forgets, moves = 0;
+        "H wrong: evicts at the floor, rejects below it": Fails("applied twice"), RIGHT, floor = Floor::OffByOne, moves = 0;
         "H wrong: a retry has its own stamp": Fails("applied twice"), RIGHT, stamp = Stamp::Copy, moves = 0;
-        "H wrong: floor looked at on arrival": Fails("applied twice"), RIGHT, in_apply = false, moves = 0;
-        "H wrong: entries don't move": Fails("applied twice"), RIGHT, entries_move = false, rises = 0;
-        "H wrong: the map says where the home is": Fails("applied twice"), RIGHT, home_by_bytes = false, rises = 0;
-        "H wrong: the floor doesn't move": Fails("applied twice"), RIGHT, floor_moves = false;
-        "H wrong: unknown only if this copy wasn't the first": Fails("told that it didn't run"), RIGHT, unknown = Unknown::SentBefore, moves = 0;
-        "H wrong: expired taken for not run": Fails("told that it didn't run"), RIGHT, unknown = Unknown::Never, moves = 0;
+        "H wrong: floor checked on arrival": Fails("applied twice"), RIGHT, in_apply = false, moves = 0;
+        "H wrong: entries do not move with the vnode": Fails("applied twice"), RIGHT, entries_move = false, rises = 0;
+        "H wrong: the map determines the home": Fails("applied twice"), RIGHT, home_by_bytes = false, rises = 0;
+        "H wrong: the floor does not move with the vnode": Fails("applied twice"), RIGHT, floor_moves = false;
+        "H wrong: unknown only if this copy is a retry": Fails("reported as not applied"), RIGHT, unknown = Unknown::SentBefore, moves = 0;
+        "H wrong: expired is treated as not applied": Fails("reported as not applied"), RIGHT, unknown = Unknown::Never, moves = 0;
     }
 }

@@ -1,66 +1,67 @@
-//! Model M: the end of a lease whose keys are in two groups, without a step of its own over groups: *begin* at home,
-//! *close* in each registered group, then ordinary guarded deletes of what is attached, then *end* at home.
+//! Model M: the revocation of a lease whose keys are in two groups, without a dedicated cross-group protocol. The steps
+//! are *begin* in the home group, *close* in each registered group, ordinary guarded deletes of the attached keys, and
+//! *end* in the home group.
 //!
-//! Time, keepalives and checkpoints are in family E: here a lease begins to end whenever it likes. A group is its
-//! state and the messages that were ever sent to it: each may arrive at any time, repeatedly, also from a driver that
-//! leads no more; so what is in flight over a change of leader needs nothing of its own. One key a group; other
-//! clients overwrite it. The id is granted again after its end: a new incarnation.
+//! Model E covers time, keepalives and checkpoints, so here a revocation may start at any moment. A group consists of
+//! its state and all messages ever sent to it. Each message may arrive at any time, repeatedly, and even from a deposed
+//! driver, which also covers proposals in flight during a leader change. Each group has one key, which other clients
+//! may overwrite. After the lease ends, its id is granted again as a new incarnation.
 
 use crate::case::Expected::*;
 use crate::case::{Case, cases};
 use crate::checker::Model;
 
-/// Open records that a group writes at most.
+/// The maximum number of open records that a group writes.
 const RECORDS: u8 = 3;
 
-/// The record that an attach needs to find in its group.
+/// The record that an attach requires in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Needs {
-    /// The very record that its registration named.
+    /// The exact record that its registration identified.
     Record,
     /// Any open record of its incarnation.
     Incarnation,
-    /// Nothing.
+    /// No record. The registration alone is sufficient.
     Registration,
 }
 
-/// The guard of the delete of an attached key.
+/// The condition under which an attached key is deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Guard {
     /// The key is attached to this incarnation.
     Incarnation,
-    /// The key is attached to a lease of this id.
+    /// The key is attached to any lease with this id.
     Id,
     None,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Revoke {
-    /// Per group.
+    /// The number of attaches per group.
     attaches: u8,
-    /// Overwrites by other clients, per group.
+    /// The number of overwrites by other clients, per group.
     overwrites: u8,
-    /// Changes of the home's leader.
+    /// The maximum number of leader changes in the home group.
     changes: u8,
-    /// The id is granted again.
+    /// Whether the lease id is granted again.
     again: bool,
     needs: Needs,
     guard: Guard,
-    /// A close waits for a prepared transaction that attaches.
+    /// Whether a close waits for a prepared transaction that attaches a key.
     close_waits: bool,
-    /// The driver reads a group's keys after it is closed (else whenever it likes).
+    /// Whether the driver reads a group's keys only after the close, rather than at any time.
     reads_closed: bool,
-    /// That read is linearizable (else of a replica that may be behind).
+    /// Whether the driver's read is linearizable, rather than served by a possibly stale replica.
     reads_now: bool,
-    /// It waits for prepared transactions that attach: what they write isn't attached yet.
+    /// Whether the driver's read waits for prepared attaches, whose keys are not attached yet.
     reads_wait: bool,
-    /// Registrations name the incarnation.
+    /// Whether registrations identify the incarnation.
     registers_incarnation: bool,
-    /// Home refuses registrations after *begin*.
+    /// Whether the home group rejects registrations after *begin*.
     begin_refuses: bool,
-    /// *end* waits until the driver found all groups empty.
+    /// Whether *end* waits until the driver has found all groups empty.
     end_waits: bool,
-    /// An open record of an earlier incarnation doesn't replace one of a later.
+    /// Whether an open record is protected from replacement by one of an earlier incarnation.
     open_rises: bool,
 }
 
@@ -81,7 +82,7 @@ const RIGHT: Revoke = Revoke {
     open_rises: true,
 };
 
-/// The thing that a key is attached to: an incarnation, or one of these, or nothing.
+/// The key does not exist. Otherwise its state is the incarnation that it is attached to, `FREE` or `OTHER`.
 const ABSENT: u8 = 0;
 const FREE: u8 = 3;
 const OTHER: u8 = 4;
@@ -89,15 +90,16 @@ const OTHER: u8 = 4;
 #[derive(Clone, Copy, Debug, Default, Hash)]
 struct Group {
     key: u8,
-    /// The record that stands, 0 for none, and the number of records ever written.
+    /// The current open record, or 0 for none. `records` counts the records ever written.
     open: u8,
     records: u8,
-    /// By record: its incarnation - 1, whether home accepted its registration.
+    /// Each record's incarnation - 1, as a bit set. `accepted` holds the records whose registration the home group
+    /// accepted.
     second: u8,
     accepted: u8,
-    /// A prepared transaction that attaches: the incarnation.
+    /// The incarnation to which a prepared transaction attaches the key.
     prepared: u8,
-    /// Messages, by bits of incarnations: to open, to delete.
+    /// The open messages, as a bit set of incarnations. `deletes` holds the delete messages.
     opens: u8,
     deletes: u8,
     attaches: u8,
@@ -117,10 +119,10 @@ pub(crate) struct State {
     bad: u8,
     incarnation: u8,
     life: Life,
-    /// Groups registered for the incarnation.
+    /// The groups registered for the current incarnation.
     registered: u8,
     changes: u8,
-    /// The driver's memory: groups it knows to be closed, to be empty.
+    /// The groups that the driver knows to be closed. `empty` holds those that it knows to be empty.
     closed: u8,
     empty: u8,
     groups: [Group; 2],
@@ -182,8 +184,8 @@ const OTHERS: u8 = 3;
 const BAD: [&str; 4] = [
     "",
     "a key of an ended lease is visible",
-    "a key is attached to a lease that ended",
-    "a key that isn't attached to the lease is deleted",
+    "a key is attached to an ended lease",
+    "a key that is not attached to the lease is deleted",
 ];
 
 impl Revoke {
@@ -195,7 +197,7 @@ impl Revoke {
         incarnation < s.incarnation || s.life == Life::Ended
     }
 
-    /// Open records and their registrations.
+    /// Generates open records and their registrations.
     fn opening(&self, s: &State, g: usize, out: &mut Vec<(Action, State)>) {
         let group = s.groups[g];
         let incarnation = s.incarnation;
@@ -248,7 +250,7 @@ impl Revoke {
         }
     }
 
-    /// Puts that attach, alone or in a transaction over groups; and those of others.
+    /// Generates attaching puts, alone or in a cross-group transaction, and overwrites by other clients.
     fn writing(&self, s: &State, g: usize, out: &mut Vec<(Action, State)>) {
         let group = s.groups[g];
         if group.prepared > 0 {
@@ -302,7 +304,7 @@ impl Revoke {
         }
     }
 
-    /// Whether an attach that was sent after its registration was accepted applies now.
+    /// Whether an attach that was sent after its registration was accepted can be applied in this state.
     fn may_attach(&self, group: &Group, incarnation: u8) -> bool {
         let mut records = (1..=group.records).filter(|record| {
             group.accepted >> record & 1 == 1 && Self::incarnation(group, *record) == incarnation
@@ -324,7 +326,7 @@ impl Revoke {
         }
     }
 
-    /// Home and its leader, who drives the end.
+    /// Generates the steps of the home group, whose leader drives the revocation.
     fn home(&self, s: &State, out: &mut Vec<(Action, State)>) {
         let mut n = *s;
         match s.life {
@@ -359,7 +361,7 @@ impl Revoke {
         }
     }
 
-    /// The driver's steps in a registered group; its deletes may arrive late.
+    /// Generates the driver's steps in a registered group. Its deletes may arrive late.
     fn driving(&self, s: &State, g: usize, out: &mut Vec<(Action, State)>) {
         let (group, incarnation) = (s.groups[g], s.incarnation);
         let registered = s.life == Life::Begun && s.registered >> g & 1 == 1;
@@ -458,31 +460,31 @@ impl Model for Revoke {
 }
 
 const SEEN: &str = "a key of an ended lease is visible";
-const APPEARS: &str = "a key is attached to a lease that ended";
-const DELETED: &str = "a key that isn't attached to the lease is deleted";
+const APPEARS: &str = "a key is attached to an ended lease";
+const DELETED: &str = "a key that is not attached to the lease is deleted";
 
-/// All of them.
+/// Returns the cases of model M.
 pub(crate) fn cases() -> Vec<Case> {
     let once = Revoke {
         again: false,
         ..RIGHT
     };
     cases! {
-        "M right: attached, overwritten, revoked": Holds, once;
-        "M right: the id is granted again": Holds, RIGHT;
-        "M right: two drivers' changes": HoldsSlow, RIGHT, changes = 2;
+        "M correct: attached, overwritten, revoked": Holds, once;
+        "M correct: the id is granted again": Holds, RIGHT;
+        "M correct: two driver changes": HoldsSlow, RIGHT, changes = 2;
         "M an earlier open record replaces a later one": Holds, RIGHT, open_rises = false;
-        "M wrong: an attach needs any open record of its incarnation": Fails(APPEARS), once, needs = Needs::Incarnation;
+        "M wrong: an attach accepts any open record of its incarnation": Fails(APPEARS), once, needs = Needs::Incarnation;
         "M wrong: an attach needs no open record": Fails(APPEARS), once, needs = Needs::Registration;
-        "M closed beside a prepared attach, the read waits": Holds, once, close_waits = false;
-        "M closed after prepared attaches, the read doesn't wait": Holds, once, reads_wait = false;
+        "M closed during a prepared attach, the read waits": Holds, once, close_waits = false;
+        "M closed after prepared attaches, the read does not wait": Holds, once, reads_wait = false;
         "M wrong: neither close nor read waits for prepared attaches": Fails(SEEN), once, close_waits = false, reads_wait = false;
         "M wrong: registered after begin": Fails(SEEN), once, begin_refuses = false;
         "M wrong: the driver reads keys before the close": Fails(SEEN), once, reads_closed = false;
-        "M wrong: the driver reads a replica that is behind": Fails(SEEN), once, reads_now = false;
-        "M wrong: end doesn't wait for the deletes": Fails(SEEN), once, end_waits = false;
+        "M wrong: the driver reads a stale replica": Fails(SEEN), once, reads_now = false;
+        "M wrong: end does not wait for the deletes": Fails(SEEN), once, end_waits = false;
         "M wrong: deletes without a guard": Fails(DELETED), once, guard = Guard::None;
-        "M wrong: the guard names the id only": Fails(DELETED), RIGHT, guard = Guard::Id;
-        "M wrong: registrations don't name the incarnation": Fails(APPEARS), RIGHT, registers_incarnation = false;
+        "M wrong: the guard checks only the id": Fails(DELETED), RIGHT, guard = Guard::Id;
+        "M wrong: registrations omit the incarnation": Fails(APPEARS), RIGHT, registers_incarnation = false;
     }
 }

@@ -1,24 +1,24 @@
-//! Model Q: other routing rules come into force while a key is written and read whose place they change. Two groups, of which one
-//! has the key by the old rules and the other by the new ones; a catalog that changes them to and fro; leaders and routers that know
-//! some map or other.
+//! Model Q: new routing rules take effect while a client writes and reads a key that they relocate. One group owns the
+//! key under the old rules, and the other under the new ones. The catalog switches the rules back and forth, and
+//! leaders and routers may have stale maps.
 
 use crate::case::Expected::*;
 use crate::case::{Case, cases};
 use crate::checker::Model;
 
-/// Changes of the rules.
+/// The number of rule changes.
 const CHANGES: u8 = 2;
 
-/// The choices of the protocol.
+/// The protocol variants.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RoutingRules {
-    /// A group refuses requests that were made by other rules than its own.
+    /// Whether a group rejects requests that were routed with a different rules version than its own.
     versions_count: bool,
-    /// The vnodes stand still before the last look.
+    /// Whether the vnodes are frozen before the final scan.
     closes: bool,
-    /// There is a last look.
+    /// Whether there is a final scan.
     looks_again: bool,
-    /// A group doesn't let vnodes stand still for rules that have been decided.
+    /// Whether a group refuses to freeze vnodes for a rule change that is already decided.
     late_is_refused: bool,
 }
 
@@ -32,25 +32,26 @@ const RIGHT: RoutingRules = RoutingRules {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Map {
     version: u8,
-    /// The group that has the key.
+    /// The group that owns the key.
     owner: u8,
-    /// Of the change to the next version. 1: groups look; 2: the vnodes stand still, and they look again.
+    /// The phase of the change to the next version. In 1, groups scan for affected keys. In 2, they freeze the vnodes
+    /// and scan again.
     phase: u8,
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
 struct Group {
     version: u8,
-    /// Its vnodes stand still until there are rules of this version; 0: they don't.
+    /// The rules version that the frozen vnodes are waiting for, or 0 if they are not frozen.
     closed: u8,
     has_key: bool,
-    /// The map that its leader knows.
+    /// The leader's map.
     map: Map,
-    /// One that another replica knows, which may lead next.
+    /// The map of another replica, which may become the next leader.
     other: Map,
 }
 
-/// A request on its way, by what its router knew.
+/// An in-flight request, routed with its router's map.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Request {
     is_sent: bool,
@@ -63,16 +64,16 @@ pub(crate) struct State {
     catalog: Map,
     groups: [Group; 2],
     routers: [Map; 2],
-    /// Messages to the catalog, which may arrive at any later time, also twice; by version.
+    /// The messages to the catalog, by version. They may arrive at any later time, and more than once.
     looked: [bool; 4],
     closed: [bool; 4],
     found: [bool; 4],
     write: Request,
     is_written: bool,
-    /// Begun after the write was answered.
+    /// A read that starts after the write was acknowledged.
     read: Request,
     is_lost: bool,
-    /// A leader with an old map was elected.
+    /// Whether a leader with a stale map was elected.
     was_stale: bool,
 }
 
@@ -255,9 +256,9 @@ impl Model for RoutingRules {
         let stands = |group: &Group| group.closed != 0 && group.map == s.catalog;
         let stuck = |group: &Group| stands(group) && group.version == s.catalog.version;
         if is_over && s.groups.iter().any(stuck) {
-            return Some("vnodes stand still for ever");
+            return Some("vnodes stay frozen forever");
         }
-        s.is_lost.then_some("a key that was written isn't there")
+        s.is_lost.then_some("a written key is not found")
     }
 
     fn terminal(&self, _: &State) -> Option<&'static str> {
@@ -265,14 +266,14 @@ impl Model for RoutingRules {
     }
 }
 
-/// All of them.
+/// Returns the cases of model Q.
 pub(crate) fn cases() -> Vec<Case> {
-    let lost = "a key that was written isn't there";
+    let lost = "a written key is not found";
     cases! {
-        "Q right: rules change while a key is written": Holds, RIGHT;
-        "Q wrong: requests by other rules are served": Fails(lost), RIGHT, versions_count = false;
-        "Q wrong: nothing stands still": Fails(lost), RIGHT, closes = false;
-        "Q wrong: nobody looks again": Fails(lost), RIGHT, looks_again = false;
-        "Q wrong: vnodes stand still for rules that are decided": Fails("for ever"), RIGHT, late_is_refused = false;
+        "Q correct: rules change while a key is written": Holds, RIGHT;
+        "Q wrong: requests with another rules version are served": Fails(lost), RIGHT, versions_count = false;
+        "Q wrong: no freeze": Fails(lost), RIGHT, closes = false;
+        "Q wrong: no final scan": Fails(lost), RIGHT, looks_again = false;
+        "Q wrong: vnodes are frozen for an already decided change": Fails("frozen forever"), RIGHT, late_is_refused = false;
     }
 }

@@ -1,9 +1,9 @@
-//! Model R: a coordinator that decides without having prepared itself. All others prepare first; then one entry of its
-//! log looks at its own keys, executes its part and records the decision. Before that entry nothing of the attempt is
-//! in any log of the coordinator: what is known of it is a driver in the leader's memory.
+//! Model R: a coordinator that decides without a Prepare of its own. All participants prepare first. A single entry in
+//! the coordinator's log then checks its keys, executes its part and records the decision. Until that entry, the
+//! coordinator's log has no trace of the attempt, which exists only as a driver in the leader's memory.
 //!
-//! One coordinator with a log and changes of its leader, one participant, two attempts of one request. Every
-//! message stays deliverable for ever, also an answer to a participant that asks how its attempt ended.
+//! The model has one coordinator with a log and leader changes, one participant, and two attempts of one request. Every
+//! message remains deliverable forever, including responses to a participant's status queries.
 
 use crate::case::Expected::*;
 use crate::case::{Case, cases};
@@ -11,21 +11,21 @@ use crate::checker::Model;
 
 const ATTEMPTS: usize = 2;
 
-/// The choices of the protocol.
+/// The protocol variants.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settle {
     changes: u8,
-    /// Each attempt has a name of its own.
+    /// Whether each attempt has its own id.
     names: bool,
-    /// "No record" is taken for aborted only if no driver is at work.
+    /// Whether "no record" means aborted only if no driver is active.
     asks_driver: bool,
-    /// A driver is at work until its entry is applied, refused or lost with the leadership.
+    /// Whether a driver stays active until its entry is applied, rejected or lost in a leader change.
     drives_on: bool,
-    /// An entry is proposed in the term in which the driver began.
+    /// Whether an entry is proposed only in the term in which its driver started.
     of_term: bool,
-    /// "No record" is said by a leader with its own first entry applied.
+    /// Whether a leader reports "no record" only after it has applied the first entry of its term.
     confirmed: bool,
-    /// The record is kept until the participant has confirmed.
+    /// Whether the commit record is kept until the participant has acknowledged.
     kept: bool,
 }
 
@@ -39,16 +39,16 @@ const RIGHT: Settle = Settle {
     kept: true,
 };
 
-/// What a leader does for an attempt.
+/// The state of the leader's driver for an attempt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 enum Driver {
     #[default]
     None,
-    /// It has asked the participant.
+    /// The driver has sent Prepare to the participant.
     Asks,
-    /// The entry is under way.
+    /// The decision entry is in flight.
     Proposed,
-    /// It has given up, or its leader has.
+    /// The driver has finished, given up or lost its leadership.
     Over,
 }
 
@@ -57,19 +57,19 @@ pub(crate) struct State {
     bad: u8,
     changes: u8,
     drivers: [Driver; ATTEMPTS],
-    /// The changes that there had been when a driver began.
+    /// The number of leader changes before each driver started.
     terms: [u8; ATTEMPTS],
-    /// Proposed, by attempt; the log commits them in any order.
+    /// Whether each attempt's entry is proposed. The log commits them in any order.
     queue: [bool; ATTEMPTS],
-    /// Committed, and not applied by the new leader yet: an attempt's number, from 1.
+    /// The attempt, numbered from 1, whose entry is committed but not yet applied by the new leader.
     unread: u8,
-    // The coordinator's state, by name.
+    // The coordinator's state, by attempt id.
     committed: u8,
     recorded: u8,
     // The participant's state.
     locked: u8,
     done: u8,
-    // Messages, by name.
+    // Messages, by attempt id.
     sent: u8,
     yes: u8,
     aborted: u8,
@@ -93,8 +93,8 @@ pub(crate) enum Action {
 
 const BAD: [&str; 3] = [
     "",
-    "half applied: decided without a prepared participant",
-    "half applied: a participant aborts what is decided",
+    "partially applied: committed without a prepared participant",
+    "partially applied: a participant aborts a committed transaction",
 ];
 
 impl Settle {
@@ -105,7 +105,7 @@ impl Settle {
         }
     }
 
-    /// The request is executed once: its id is looked at.
+    /// Applies an attempt's entry. The request is deduplicated by its id, so it executes only once.
     fn apply(&self, s: &mut State, attempt: usize) {
         let name = self.name(attempt);
         if s.committed == 0 {
@@ -120,7 +120,7 @@ impl Settle {
     fn driving(&self, s: &State, out: &mut Vec<(Action, State)>) {
         for attempt in 0..ATTEMPTS {
             let name = self.name(attempt);
-            // A client asks again when it has heard nothing, or that it wasn't executed.
+            // A client retries after a timeout or a "not applied" response.
             let is_next = attempt == 0 || s.drivers[attempt - 1] != Driver::None;
             if s.drivers[attempt] == Driver::None && is_next {
                 let mut n = *s;
@@ -168,7 +168,7 @@ impl Settle {
             n.queue = [false; ATTEMPTS];
             n.unread = committed;
             for driver in &mut n.drivers {
-                // One that hasn't proposed yet doesn't notice, and goes on.
+                // A driver that has not proposed yet does not notice the change, and continues.
                 if *driver == Driver::Proposed {
                     *driver = Driver::Over;
                 }
@@ -177,7 +177,7 @@ impl Settle {
         }
     }
 
-    /// Whether a driver of the leader in office works on an attempt.
+    /// Whether the current leader has an active driver for an attempt.
     fn is_driven(&self, s: &State, name: u8) -> bool {
         (0..ATTEMPTS).any(|attempt| {
             let is_at_work = matches!(s.drivers[attempt], Driver::Asks | Driver::Proposed);
@@ -258,19 +258,19 @@ impl Model for Settle {
 
     fn terminal(&self, s: &State) -> Option<&'static str> {
         let over = s.locked == 0 && (s.committed == 0 || s.done == s.committed);
-        (!over).then_some("a transaction stays prepared for ever")
+        (!over).then_some("a transaction stays prepared forever")
     }
 }
 
-/// All of them.
+/// Returns the cases of model R.
 pub(crate) fn cases() -> Vec<Case> {
     cases! {
         "R the coordinator decides without a Prepare of its own": Holds, RIGHT;
-        "R wrong: all attempts have one name": Fails("half applied"), RIGHT, names = false;
-        "R wrong: no record, though a driver is at work": Fails("without a prepared participant"), RIGHT, asks_driver = false;
-        "R wrong: a driver gives up while its entry is under way": Fails("without a prepared participant"), RIGHT, drives_on = false;
+        "R wrong: all attempts share one id": Fails("partially applied"), RIGHT, names = false;
+        "R wrong: no record is reported while a driver is active": Fails("without a prepared participant"), RIGHT, asks_driver = false;
+        "R wrong: a driver gives up while its entry is in flight": Fails("without a prepared participant"), RIGHT, drives_on = false;
         "R wrong: a driver proposes in a later term": Fails("without a prepared participant"), RIGHT, of_term = false;
-        "R wrong: no record, said by a leader that is behind": Fails("aborts what is decided"), RIGHT, confirmed = false;
-        "R wrong: record forgotten before it is confirmed": Fails("aborts what is decided"), RIGHT, kept = false;
+        "R wrong: a lagging leader reports no record": Fails("aborts a committed transaction"), RIGHT, confirmed = false;
+        "R wrong: record removed before the acknowledgement": Fails("aborts a committed transaction"), RIGHT, kept = false;
     }
 }

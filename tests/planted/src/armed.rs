@@ -1,29 +1,32 @@
-//! Places that are armed, by the crate `fail`.
+//! Arms and triggers fail points, using the `fail` crate.
 
 use std::time::Duration;
 
 use super::{POINTS, POINTS_VARIABLE, Point};
 
-/// So long a thread stalls.
+/// The duration of a stall.
 const STALL: Duration = Duration::from_secs(1);
 
-/// The process is at a place, where a test may want it to die or to stall.
+/// Marks a fail point at which a test can crash or stall the process.
 pub fn at(point: Point) {
     fails(point);
 }
 
-/// The same for a place at which there is an error to fail with: whether to.
+/// Marks a fail point that can also inject an error. Returns whether the caller should fail.
 pub fn fails(point: Point) -> bool {
     let Some(action) = armed(point) else {
         return false;
     };
-    // A test looks for this: a place that nobody came to has tested nothing.
+    // Tests match this line, because a fail point that was never reached has tested nothing.
     eprintln!("fail point: {}={action}", point.name);
     match &action[..] {
         "die" => std::process::abort(),
         "fail" => true,
         _ => {
-            #[allow(clippy::disallowed_methods, reason = "to stall is what it is for")]
+            #[allow(
+                clippy::disallowed_methods,
+                reason = "blocking the thread is the purpose of a stall"
+            )]
             std::thread::sleep(STALL);
             false
         }
@@ -35,11 +38,11 @@ fn armed(point: Point) -> Option<String> {
     None
 }
 
-/// Arms what the environment names for a node.
+/// Arms the fail points that the environment lists for a node.
 ///
 /// # Errors
 ///
-/// What it says can't be read, or there is no such place.
+/// Fails if an entry is malformed or names an unknown fail point.
 pub fn arm_from_environment(node: u32) -> Result<(), String> {
     let places = std::env::var(POINTS_VARIABLE).unwrap_or_default();
     for place in places.split(',').filter(|place| !place.is_empty()) {
@@ -48,29 +51,29 @@ pub fn arm_from_environment(node: u32) -> Result<(), String> {
     Ok(())
 }
 
-/// `NODE/NAME=ACTION@PASSES`.
+/// Arms one entry of the form `NODE/NAME=ACTION@PASSES`.
 fn arm_one(node: u32, place: &str) -> Result<(), String> {
     let number = |text: &str| {
         let number = text.parse::<u32>();
         number.map_err(|_| format!("`{text}` is not a number"))
     };
-    let (whose, place) = place.split_once('/').ok_or("it is NODE/NAME")?;
+    let (whose, place) = place.split_once('/').ok_or("expected NODE/NAME")?;
     let (place, passes) = match place.split_once('@') {
         Some((place, passes)) => (place, number(passes)?),
         None => (place, 0),
     };
     let (name, action) = place.split_once('=').unwrap_or((place, "die"));
     let point = POINTS.iter().find(|point| point.name == name);
-    let point = point.ok_or_else(|| format!("there is no `{name}`"))?;
+    let point = point.ok_or_else(|| format!("there is no fail point `{name}`"))?;
     match action {
         "die" | "stall" => {}
         "fail" if point.can_fail => {}
-        _ => return Err(format!("it can't {action}")),
+        _ => return Err(format!("this fail point can't {action}")),
     }
     if number(whose)? != node {
         return Ok(());
     }
-    // Once: after that all goes on as ever.
+    // The fail point triggers once and is then disabled.
     let once = format!("1*return({action})->off");
     match passes {
         0 => fail::cfg(name, &once),
@@ -84,16 +87,19 @@ mod tests {
     use crate::*;
 
     #[test]
-    fn a_place_fires_once_after_its_passes() {
+    fn fail_point_triggers_once_after_its_skipped_hits() {
         arm_one(2, "2/router-answered=fail@2").unwrap();
         let fired: Vec<bool> = (0..5).map(|_| fails(ROUTER_ANSWERED)).collect();
         assert_eq!(fired, [false, false, true, false, false]);
         arm_one(2, "3/log-writing=fail").unwrap();
-        assert!(!fails(LOG_WRITING), "another node's");
+        assert!(
+            !fails(LOG_WRITING),
+            "the fail point is armed for another node"
+        );
     }
 
     #[test]
-    fn unreadable_fail_points_are_named() {
+    fn malformed_fail_points_are_reported() {
         for (place, why) in [
             ("log-writing", "NODE/NAME"),
             ("x/log-writing", "not a number"),

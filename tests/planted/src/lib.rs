@@ -1,18 +1,18 @@
-//! Changes that tests make in the product's code: bugs that break one rule of the protocols each, to test the
-//! tests with; and places at which a node dies, stalls or fails, to test the product with.
+//! Fault injection for the product code. Planted bugs each break one protocol rule, to verify that the tests detect it.
+//! Fail points make a node crash, stall or return an error, to test the product.
 //!
 //! ```text
-//!   if planted::is(planted::VOTE_NOT_SYNCED) { ... }      in the code, at the rule that it breaks
-//!   planted::plant(Some(planted::VOTE_NOT_SYNCED))        in a simulation, before a run
+//!   if planted::is(planted::VOTE_NOT_SYNCED) { ... }      in the code, at the rule that the bug breaks
+//!   planted::plant(Some(planted::VOTE_NOT_SYNCED))        in the simulator, before a run
 //!   CAUCUS_PLANTED=vote-not-synced caucus-planted ...     for real nodes: see `deploy/local/planted`
 //!
-//!   planted::at(planted::TXN_DECIDED)                     in the code, at the place
+//!   planted::at(planted::TXN_DECIDED)                     in the code, at the fail point
 //!   CAUCUS_FAIL_POINTS=2/txn-decided=die@3 caucus-planted ...
 //! ```
 //!
-//! Without the feature `planted` the questions are constants, and nothing of this is in the binary: a test looks
-//! (`tests/tests/planted.rs`). At most one bug is planted in a process at a time, so that what is found can be
-//! put down to it.
+//! Without the `planted` feature, the checks are constants and the binary contains none of this code, which
+//! `tests/tests/planted.rs` verifies. A process has at most one planted bug at a time, so that a failure can be
+//! attributed to it.
 
 mod bugs;
 mod points;
@@ -20,40 +20,40 @@ mod points;
 pub use bugs::*;
 pub use points::*;
 
-/// Whether all this is compiled in.
+/// Whether planted bugs and fail points are compiled in.
 pub const COMPILED_IN: bool = cfg!(feature = "planted");
-/// The environment variable that names the bug of a process.
+/// The environment variable that selects the planted bug of a process.
 pub const VARIABLE: &str = "CAUCUS_PLANTED";
-/// The one that arms places: `NODE/NAME`, `NODE/NAME=stall`, `NODE/NAME=fail@20`, separated by commas. The
-/// number says how often the place is passed first.
+/// The environment variable that arms fail points, as a comma-separated list of `NODE/NAME`, `NODE/NAME=stall` or
+/// `NODE/NAME=fail@20`. The number says how many hits are skipped before the fail point triggers.
 pub const POINTS_VARIABLE: &str = "CAUCUS_FAIL_POINTS";
 
 /// A bug that can be planted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bug {
     number: u8,
-    /// Its name: that of its constant, in lower case.
+    /// The name of the bug: the name of its constant in kebab case.
     pub name: &'static str,
-    /// The invariants that it breaks, by their numbers in docs/guarantees.md.
+    /// The invariants that the bug breaks, by their numbers in docs/use/guarantees.md.
     pub breaks: &'static [u8],
-    /// The checkers that should see it: modules of `caucus-history` (`replay`, `last`, `once`, `watched`,
-    /// `locks`, `elle`), or an invariant of a simulation (`hash`, `lease`, `lead`).
+    /// The checkers that should detect the bug: modules of `caucus-history` (`replay`, `last`, `once`, `watched`,
+    /// `locks`, `elle`), or simulator invariants (`hash`, `lease`, `lead`).
     pub seen_by: &'static [&'static str],
 }
 
 impl Bug {
-    /// The bug of a name.
+    /// Returns the bug with the given name.
     pub fn named(name: &str) -> Option<Bug> {
         ALL.into_iter().find(|bug| bug.name == name)
     }
 }
 
-/// A place at which a test can interfere.
+/// A fail point: a location in the code where a test can inject a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Point {
-    /// Its name.
+    /// The name of the fail point.
     pub name: &'static str,
-    /// Whether it can fail with an error, besides dying and stalling.
+    /// Whether the fail point can return an error, in addition to crashing and stalling.
     pub can_fail: bool,
 }
 
@@ -64,19 +64,19 @@ pub const fn is(_bug: Bug) -> bool {
     false
 }
 
-/// The process is at a place, where a test may want it to die or to stall.
+/// Marks a fail point at which a test can crash or stall the process.
 #[cfg(not(feature = "planted"))]
 #[inline(always)]
 pub const fn at(_point: Point) {}
 
-/// The same for a place at which there is an error to fail with: whether to.
+/// Marks a fail point that can also inject an error. Returns whether the caller should fail.
 #[cfg(not(feature = "planted"))]
 #[inline(always)]
 pub const fn fails(_point: Point) -> bool {
     false
 }
 
-/// A value, unless a bug is planted that makes another one of it.
+/// Returns `wrong` if the bug is planted, and `right` otherwise.
 #[inline(always)]
 pub fn unless<T>(bug: Bug, right: T, wrong: T) -> T {
     match is(bug) {
@@ -98,7 +98,7 @@ mod compiled_in {
 
     use super::{ALL, Bug, VARIABLE};
 
-    /// 0: none; else one more than the number of a bug.
+    /// The number of the planted bug plus 1, or 0 for none.
     static PLANTED: LazyLock<AtomicU8> = LazyLock::new(|| {
         let bug = from_environment().unwrap_or_else(|why| panic!("{why}"));
         AtomicU8::new(slot(bug))
@@ -113,21 +113,21 @@ mod compiled_in {
         PLANTED.load(Ordering::Relaxed) == slot(Some(bug))
     }
 
-    /// Plants a bug in this process in the place of what was planted, or removes that.
+    /// Replaces the planted bug of this process, or clears it with `None`.
     pub fn plant(bug: Option<Bug>) {
         PLANTED.store(slot(bug), Ordering::Relaxed);
     }
 
-    /// The bug that is planted in this process.
+    /// Returns the bug that is planted in this process.
     pub fn planted() -> Option<Bug> {
         ALL.into_iter().find(|bug| is(*bug))
     }
 
-    /// The bug that the environment names.
+    /// Returns the bug that the environment selects.
     ///
     /// # Errors
     ///
-    /// There is none of that name.
+    /// Fails if no bug has that name.
     pub fn from_environment() -> Result<Option<Bug>, String> {
         let Ok(name) = std::env::var(VARIABLE) else {
             return Ok(None);
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_bug_has_a_name_of_its_own() {
+    fn bug_names_are_unique() {
         let names: BTreeSet<&str> = ALL.iter().map(|bug| bug.name).collect();
         assert_eq!(names.len(), ALL.len());
         for bug in ALL {
@@ -159,20 +159,20 @@ mod tests {
     }
 
     #[test]
-    fn each_place_has_a_name_of_its_own() {
+    fn fail_point_names_are_unique() {
         let names: BTreeSet<&str> = POINTS.iter().map(|point| point.name).collect();
         assert_eq!(names.len(), POINTS.len());
     }
 
     #[test]
     #[cfg(not(feature = "planted"))]
-    fn nothing_is_planted_where_nothing_is_compiled_in() {
+    fn nothing_is_planted_without_the_feature() {
         const { assert!(!is(VOTE_NOT_SYNCED) && !fails(LOG_WRITING)) }
     }
 
     #[test]
     #[cfg(feature = "planted")]
-    fn one_is_planted_at_a_time() {
+    fn only_one_bug_is_planted_at_a_time() {
         plant(Some(VOTE_NOT_SYNCED));
         assert!(is(VOTE_NOT_SYNCED) && !is(APPEND_NOT_SYNCED));
         plant(Some(APPEND_NOT_SYNCED));

@@ -1,9 +1,9 @@
-//! Places at which a test can make a node die, stall for a second, or fail with an error. The list is in the
-//! order of the way of a write; a name says what is happening, or has just happened.
+//! The fail points at which a test can make a node crash, stall for a second or return an error. They are listed in the
+//! order of the write path. Each name describes the step that is about to happen or has just happened.
 
 use crate::Point;
 
-/// Defines each as a constant, and [`POINTS`]. `or fails`: there is an error that the step can end with.
+/// Defines a constant for each fail point, and the list [`POINTS`]. `or fails` marks a step that can return an error.
 macro_rules! points {
     ($($(#[$doc:meta])* $constant:ident = $name:literal $(or $fails:ident)?;)*) => {
         $(
@@ -14,7 +14,7 @@ macro_rules! points {
             };
         )*
 
-        /// All of them.
+        /// All fail points.
         pub const POINTS: &[Point] = &[$($constant),*];
     };
     (@) => { false };
@@ -26,78 +26,78 @@ points! {
 
     /// Entries and votes are about to be written.
     LOG_WRITING = "log-writing" or fails;
-    /// They are written and not synced.
+    /// Entries and votes are written but not synced.
     LOG_WRITTEN = "log-written";
-    /// They are synced; nobody has been told.
+    /// Entries and votes are synced but not acknowledged.
     LOG_SYNCED = "log-synced";
-    /// A vote was given and is about to be written.
+    /// A vote was granted and is about to be written.
     VOTE_SAVING = "vote-saving";
-    /// The beginning of a log is about to be removed.
+    /// A log prefix is about to be purged.
     LOG_PURGING = "log-purging";
-    /// It is removed, and that isn't synced.
+    /// A log prefix is purged, but the purge is not synced.
     LOG_PURGED = "log-purged";
 
     // ---- The state (shard/raft) ----
 
-    /// Changes of entries are about to be written.
+    /// The changes of committed entries are about to be written.
     STATE_APPLYING = "state-applying" or fails;
-    /// It is written; nobody has been answered.
+    /// The changes are written, but no response has been sent.
     STATE_APPLIED = "state-applied";
-    /// A snapshot is about to be named.
+    /// A snapshot is about to be built.
     SNAPSHOT_BUILDING = "snapshot-building";
-    /// The next part of a state is about to be sent.
+    /// The next snapshot chunk is about to be sent.
     SNAPSHOT_SENDING = "snapshot-sending" or fails;
-    /// A part has arrived and is written.
+    /// A snapshot chunk has arrived and is being written.
     SNAPSHOT_RECEIVING = "snapshot-receiving" or fails;
-    /// All has arrived; the replica still has its old state.
+    /// The snapshot is fully received, but the replica still has its old state.
     SNAPSHOT_INSTALLING = "snapshot-installing";
-    /// It has the new one; the sender hasn't been answered.
+    /// The snapshot is installed, but not acknowledged to the sender.
     SNAPSHOT_INSTALLED = "snapshot-installed";
 
-    // ---- Transactions over groups (shard) ----
+    // ---- Cross-group transactions (shard) ----
 
-    /// The coordinator has taken up a transaction; nobody else was asked.
+    /// The coordinator has started a transaction, but has not contacted any participant.
     TXN_COORDINATOR_PREPARED = "txn-coordinator-prepared";
-    /// A participant's Prepare is applied, and not answered.
+    /// A participant has applied its Prepare, but has not responded.
     TXN_PARTICIPANT_PREPARED = "txn-participant-prepared";
-    /// All have prepared; nothing is decided.
+    /// All participants have prepared, and there is no decision yet.
     TXN_ALL_PREPARED = "txn-all-prepared";
-    /// The decision is applied; nobody else has heard of it.
+    /// The decision is applied, but has not been sent to the participants or the client.
     TXN_DECIDED = "txn-decided";
-    /// A participant has heard of the decision, and done nothing yet.
+    /// A participant has received the decision, but has not acted on it.
     TXN_PARTICIPANT_COMMITTING = "txn-participant-committing";
-    /// A participant's Commit is applied, and not answered.
+    /// A participant has applied its Commit, but has not responded.
     TXN_PARTICIPANT_COMMITTED = "txn-participant-committed";
-    /// One participant has confirmed its Commit to the coordinator.
+    /// One participant has acknowledged its Commit to the coordinator.
     TXN_ONE_COMMITTED = "txn-one-committed";
-    /// All have; the decision is about to be forgotten.
+    /// All participants have acknowledged, and the decision is about to be removed.
     TXN_ALL_COMMITTED = "txn-all-committed";
-    /// A leader has found a transaction that nobody drives, and is about to end it.
+    /// A leader has found an abandoned transaction and is about to resolve it.
     TXN_RECOVERING = "txn-recovering";
 
     // ---- Leases and watches (shard) ----
 
-    /// A lease whose time is over is about to be ended.
+    /// An expired lease is about to be revoked.
     LEASE_ENDING = "lease-ending" or fails;
-    /// The first entry of its end is applied.
+    /// The first entry of a lease's revocation is applied.
     LEASE_ENDED = "lease-ended";
-    /// A lease has its time again; whoever asked hasn't been answered.
+    /// A lease is renewed, but the keepalive is not yet acknowledged.
     LEASE_ANSWERING = "lease-answering";
-    /// Events are about to be told.
+    /// Watch events are about to be sent.
     WATCH_TELLING = "watch-telling" or fails;
-    /// It is about to be said that nothing at or below a revision follows.
+    /// A progress notification is about to be sent.
     WATCH_MARKING = "watch-marking" or fails;
-    /// A router is about to be told that what it wants is compacted.
+    /// A router is about to be notified that its requested revision is compacted.
     WATCH_COMPACTED = "watch-compacted";
-    /// A router begins anew, or goes on where it was with another leader.
+    /// A router starts following, or resumes from its position with another leader.
     WATCH_RESUMING = "watch-resuming";
 
     // ---- The router ----
 
-    /// A node has answered; the client hasn't heard of it. To fail is to lose the answer.
+    /// A node has responded, but the client has not received the response. Failing here drops the response.
     ROUTER_ANSWERED = "router-answered" or fails;
-    /// A newer map is there and not in use yet.
+    /// A newer map has arrived, but is not in use yet.
     ROUTER_MAP = "router-map";
-    /// An attempt has failed, and the request is about to be sent again or given up.
+    /// An attempt has failed, and the request is about to be retried or abandoned.
     ROUTER_RETRYING = "router-retrying";
 }

@@ -1,4 +1,4 @@
-//! The rest of the files.
+//! Applies a power loss to files and directories.
 
 use std::collections::HashMap;
 use std::fs::{self, File, OpenOptions};
@@ -9,27 +9,28 @@ use std::path::{Path, PathBuf};
 use crate::notes::{Change, Notes};
 use crate::random::Random;
 
-/// Disks write sectors.
+/// The size of a disk sector.
 const SECTOR_BYTES: u64 = 512;
 
-/// The part of what isn't synced that is lost.
+/// The kind of unsynced data that a power loss discards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loss {
-    /// All bytes; names are kept, as a file system with an ordered journal does it at best.
+    /// All unsynced bytes. Directory entries are kept, which is the best case for a file system with an ordered
+    /// journal.
     Bytes,
-    /// Any part of the bytes; names are kept.
+    /// A random suffix of the unsynced bytes. Directory entries are kept.
     Torn,
-    /// All bytes, and all names.
+    /// All unsynced bytes and directory changes.
     All,
-    /// Any part of either.
+    /// A random part of both the unsynced bytes and the directory changes.
     Any,
-    /// Any part of the bytes, and what is left may be zeros here and there: a file system that makes a file longer
-    /// before it has its data.
+    /// A random range of the unsynced bytes reads back as zeros, as on a file system that extends a file before writing
+    /// its data.
     Zeros,
 }
 
 impl Loss {
-    /// One of those after which a database can be opened.
+    /// Returns a random kind of loss after which a database can still be opened.
     pub fn one(random: &mut Random) -> Loss {
         [Loss::Bytes, Loss::Torn, Loss::All, Loss::Any][random.below(4) as usize]
     }
@@ -49,14 +50,14 @@ impl Loss {
     }
 }
 
-/// The loss of a cut.
+/// The amount of data that a cut discarded.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Lost {
-    /// Files that have lost bytes.
+    /// The number of files that lost bytes.
     pub files: u64,
-    /// The bytes, those that came back as zeros too.
+    /// The number of bytes lost, including zeroed ones.
     pub bytes: u64,
-    /// Names that are as they were.
+    /// The number of directory changes undone.
     pub names: u64,
 }
 
@@ -69,7 +70,7 @@ pub(crate) fn cut(notes: &Notes, dir: &Path, loss: Loss, random: &mut Random) ->
     }
     for path in walk(dir)? {
         let found = fs::metadata(&path)?;
-        // Who isn't known died before it could be noted.
+        // A file is unknown if the process died before logging it.
         let synced = notes.synced.get(&found.ino()).copied().unwrap_or(0);
         if found.is_file() && found.len() > synced {
             let bytes = shorten(&path, synced, found.len(), loss, random)?;
@@ -80,7 +81,7 @@ pub(crate) fn cut(notes: &Notes, dir: &Path, loss: Loss, random: &mut Random) ->
     Ok(lost)
 }
 
-/// The changes that are lost, last one first: of each directory any number of the last ones.
+/// Returns the directory changes to undo, newest first. Each directory loses some number of its most recent changes.
 fn undone<'a>(notes: &'a Notes, dir: &Path, loss: Loss, random: &mut Random) -> Vec<&'a Change> {
     let mut unsynced: HashMap<&Path, u64> = HashMap::new();
     let mut last_first = Vec::new();
@@ -113,7 +114,7 @@ fn undone<'a>(notes: &'a Notes, dir: &Path, loss: Loss, random: &mut Random) -> 
     last_first
 }
 
-/// Makes it as it was; whether there was something to do: a change that was noted may not have happened.
+/// Undoes a change. Returns whether there was anything to undo, because a logged change may not have happened.
 fn undo(change: &Change) -> io::Result<bool> {
     let is = |path: &Path, file: u64| fs::metadata(path).is_ok_and(|found| found.ino() == file);
     match change {
@@ -147,7 +148,7 @@ fn undo(change: &Change) -> io::Result<bool> {
     }
 }
 
-/// Takes what is behind the synced part, or some of it; how many bytes.
+/// Discards or zeroes some or all bytes after the synced length. Returns the number of bytes lost.
 fn shorten(
     path: &Path,
     synced: u64,
@@ -171,11 +172,11 @@ fn shorten(
 }
 
 fn zero(file: &File, from: u64, end: u64) -> io::Result<()> {
-    let zeros = vec![0; usize::try_from(end - from).expect("some sectors")];
+    let zeros = vec![0; usize::try_from(end - from).expect("a few sectors fit in memory")];
     file.write_all_at(&zeros, from)
 }
 
-/// Everything in a directory and below, sorted.
+/// Returns all paths below a directory, sorted.
 pub(crate) fn walk(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir)? {

@@ -1,19 +1,19 @@
-//! Takes the power away: after a kill -9, files are cut to what was synced.
+//! Simulates power loss: after a `kill -9`, files are truncated to their synced content.
 //!
-//! The page cache of the system outlives a process, so `kill -9` finds no sync that is missing. Processes that
-//! are started with [`Power::env`] have a library loaded (`preload.c`) that notes each sync and each change of a
-//! name; when they are dead, [`Power::cut`] leaves of their files what a machine without power would be sure to
-//! have, or something between that and all:
+//! The page cache outlives a process, so `kill -9` alone cannot reveal a missing fsync. A process started with
+//! [`Power::env`] preloads a library (`preload.c`) that logs each sync and each directory change. Once the processes
+//! are dead, [`Power::cut`] reduces their files to what is guaranteed to survive a power loss, or to some state between
+//! that and the full content:
 //!
-//! | of what isn't synced | may be lost |
+//! | unsynced data | possible loss |
 //! |---|---|
-//! | bytes at the end of a file | all, or a part; or a part comes back as zeros |
-//! | new, changed and removed names in a directory | the last ones, any number |
+//! | bytes at the end of a file | all or some are lost, or some read back as zeros |
+//! | created, renamed and removed directory entries | any number of the most recent changes are undone |
 //!
-//! A cut is where a chain of such losses goes on from: what it leaves is on disk.
+//! The state after a cut counts as durable, so power losses can be chained.
 //!
-//! Not modelled: bytes overwritten in place (nothing here does that), removed directories that come back, hard
-//! links made by the processes.
+//! The model omits in-place overwrites (which nothing here performs), removed directories that reappear, and hard links
+//! created by the processes.
 
 mod cut;
 mod notes;
@@ -27,31 +27,31 @@ use std::path::{Path, PathBuf};
 
 pub use cut::{Loss, Lost};
 
-/// The library.
+/// The path of the preload library.
 pub const PRELOAD: &str = env!("POWER_PRELOAD");
 
-/// Names of environment variables, for tests that want more of the library than [`Power::env`].
+/// The environment variables of the preload library, for tests that need more than [`Power::env`].
 pub mod variable {
-    /// The process dies at this moment, counted in its calls.
+    /// Kills the process at this point, counted in intercepted calls.
     pub const AT: &str = "POWER_LOSS_AT";
-    /// Syncs of files with these suffixes are left out, as far as a cut is concerned.
+    /// Makes a cut ignore the syncs of files with these suffixes.
     pub const LIE: &str = "POWER_LOSS_LIE";
     pub(crate) const DIR: &str = "POWER_LOSS_DIR";
     pub(crate) const LOG: &str = "POWER_LOSS_LOG";
 }
 
-/// The call on a file during which a process dies.
+/// The file operation at which a process is killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Call {
-    /// It makes it.
+    /// The creation of the file.
     Create,
-    /// It syncs it.
+    /// A sync of the file.
     Sync,
-    /// It removes it.
+    /// The removal of the file.
     Remove,
 }
 
-/// A directory that can lose power.
+/// A directory that is subject to simulated power loss.
 #[derive(Debug)]
 pub struct Power {
     dir: PathBuf,
@@ -59,8 +59,8 @@ pub struct Power {
 }
 
 impl Power {
-    /// Watches a directory; all that is in it is on disk. `log` is a file that nobody has, beside the directory and
-    /// on the same file system; others with longer names come along.
+    /// Starts tracking a directory, whose current content counts as durable. `log` must be an unused path outside the
+    /// directory and on the same file system. Auxiliary files use it as a name prefix.
     pub fn watch(dir: &Path, log: &Path) -> io::Result<Power> {
         fs::create_dir_all(dir)?;
         let power = Power {
@@ -71,7 +71,7 @@ impl Power {
         Ok(power)
     }
 
-    /// The environment of a process that writes there.
+    /// Returns the environment for a process that writes to the directory.
     pub fn env(&self) -> [(&'static str, OsString); 3] {
         [
             ("LD_PRELOAD", PRELOAD.into()),
@@ -80,8 +80,8 @@ impl Power {
         ]
     }
 
-    /// Each process that writes there dies at one of the next moments, the `number`th before or after such a call with a
-    /// file that has this part in its name. Until the next cut of all.
+    /// Kills each writing process at its `number`th kill point, counting the points before and after each such call on
+    /// a file whose name contains `part`. The setting lasts until the next cut of the whole directory.
     pub fn die_at(&self, call: Call, part: &str, number: u64) -> io::Result<()> {
         let name = match call {
             Call::Create => "new",
@@ -95,7 +95,7 @@ impl Power {
         fs::rename(new, file)
     }
 
-    /// A file, or the names in a directory, are on disk; the test itself has seen to that.
+    /// Marks a file, or the entries of a directory, as durable. Tests use this for files that they write themselves.
     pub fn settle(&self, path: &Path) -> io::Result<()> {
         let mut log = OpenOptions::new()
             .append(true)
@@ -105,7 +105,7 @@ impl Power {
         log.write_all(notes::synced(found.ino(), found.len()).as_bytes())
     }
 
-    /// The same for everything in a directory.
+    /// Marks a directory and everything below it as durable.
     pub fn settle_all(&self, dir: &Path) -> io::Result<()> {
         for path in cut::walk(dir)? {
             self.settle(&path)?;
@@ -113,7 +113,7 @@ impl Power {
         self.settle(dir)
     }
 
-    /// Leaves in a directory what power loss leaves. Its processes are dead.
+    /// Applies a power loss to a directory. The processes that write to it must be dead.
     pub fn cut(&self, dir: &Path, loss: Loss, random: &mut random::Random) -> io::Result<Lost> {
         let dir = dir.canonicalize()?;
         let notes = notes::Notes::parse(&fs::read_to_string(&self.log)?);
@@ -125,10 +125,10 @@ impl Power {
         Ok(lost)
     }
 
-    /// All that was noted is history.
+    /// Deletes the log and its auxiliary files.
     fn forget(&self) -> io::Result<()> {
-        let beside = self.log.parent().expect("the log is a file");
-        let name = self.log.file_name().expect("the log is a file");
+        let beside = self.log.parent().expect("the log path has a parent");
+        let name = self.log.file_name().expect("the log path has a file name");
         for entry in fs::read_dir(beside)? {
             let entry = entry?;
             let found = entry.file_name();

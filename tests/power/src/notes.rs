@@ -1,21 +1,21 @@
-//! The notes of the library.
+//! Parses the log that the preload library writes.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
-/// A change of names.
+/// A change to a directory entry.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// A file or a directory is new.
+    /// A file or directory was created.
     Created { file: u64, path: PathBuf },
-    /// A file has another name; the one that had it before is `saved`.
+    /// A file was renamed. `saved` preserves the file that it replaced.
     Renamed {
         file: u64,
         from: PathBuf,
         to: PathBuf,
         saved: Option<PathBuf>,
     },
-    /// A file has lost its name.
+    /// A file was unlinked.
     Removed {
         path: PathBuf,
         saved: Option<PathBuf>,
@@ -23,34 +23,34 @@ pub(crate) enum Change {
 }
 
 impl Change {
-    /// The directory that must be synced for the change to last.
+    /// Returns the directory that must be synced to make the change durable.
     pub(crate) fn directory(&self) -> &Path {
         let path = match self {
             Change::Created { path, .. } | Change::Removed { path, .. } => path,
             Change::Renamed { to, .. } => to,
         };
-        path.parent().expect("a path in a directory")
+        path.parent().expect("the path has a parent")
     }
 }
 
-/// Everything, by numbers of files.
+/// The parsed log. Files are identified by inode number.
 #[derive(Debug, Default)]
 pub(crate) struct Notes {
-    /// The synced length of files.
+    /// The synced length of each file.
     pub(crate) synced: HashMap<u64, u64>,
-    /// The line after which the names in a directory were last synced.
+    /// The log line of each directory's last sync.
     pub(crate) settled: HashMap<u64, usize>,
-    /// Changes with their lines.
+    /// The directory changes, with their log lines.
     pub(crate) changes: Vec<(usize, Change)>,
 }
 
-/// Lines that say that a file is on disk, with this length and no other.
+/// Returns the log lines that mark a file as durable at exactly this length.
 pub(crate) fn synced(file: u64, length: u64) -> String {
     format!("T\t{file}\t{length}\nS\t{file}\t{length}\n")
 }
 
 impl Notes {
-    /// Reads the log. Its last line may be cut short: the process died in it.
+    /// Parses the log. Its last line may be incomplete if the process died while writing it.
     pub(crate) fn parse(text: &str) -> Notes {
         let mut notes = Notes::default();
         let whole = text.rsplit_once('\n').map_or("", |(whole, _)| whole);
@@ -67,7 +67,7 @@ impl Notes {
         match words[..] {
             ["S", file, length] => {
                 self.settled.insert(number(file), at);
-                // Of two threads that sync the same file the one that saw less of it may be noted last.
+                // If two threads sync the same file, the one that saw the shorter length may be logged last.
                 let synced = self.synced.entry(number(file)).or_default();
                 *synced = number(length).max(*synced);
             }
@@ -94,7 +94,7 @@ impl Notes {
                 let (path, saved) = (path.into(), saved(before));
                 self.changes.push((at, Change::Removed { path, saved }));
             }
-            _ => panic!("not a note: {line}"),
+            _ => panic!("malformed log line: {line}"),
         }
     }
 }
@@ -108,14 +108,14 @@ mod tests {
     }
 
     #[test]
-    fn synced_bytes_count_until_the_file_is_cut() {
+    fn synced_length_holds_until_the_file_is_truncated() {
         assert_eq!(on_disk("C\t7\t/d/a\n"), Some(0));
         assert_eq!(on_disk("C\t7\t/d/a\nS\t7\t10\n"), Some(10));
-        // Noted by a thread that was overtaken.
+        // A slower thread logs its older length last.
         assert_eq!(on_disk("S\t7\t20\nS\t7\t10\n"), Some(20));
         assert_eq!(on_disk("S\t7\t20\nT\t7\t5\n"), Some(5));
         assert_eq!(on_disk("S\t7\t20\nT\t7\t5\nS\t7\t8\n"), Some(8));
-        // The number was another file's.
+        // The inode number is reused.
         assert_eq!(on_disk("S\t7\t20\nC\t7\t/d/b\n"), Some(0));
         assert_eq!(on_disk(&format!("S\t7\t20\n{}", synced(7, 12))), Some(12));
     }

@@ -1,4 +1,4 @@
-//! Faults that need somebody in particular: who leads, who will, who votes, who is needed.
+//! Targeted faults, which hit a host in a specific role, such as a leader, its successor or a voter.
 
 use caucus_ring::GroupId;
 
@@ -6,50 +6,53 @@ use crate::nemesis::{Begun, Cut, Nemesis, Next, SLOW_MAX, VOTED_MAX};
 use crate::wire::HostId;
 use crate::world::World;
 
-/// In ms: so long somebody leads at most who is aimed at.
+/// The maximum time for which a targeted new leader stays in office, in ms.
 const YOUNG_MAX: u64 = 600;
-/// In ms: who stands still for so long has a successor, and some who asked him wait for him yet.
+/// The duration of a leader's pause, in ms. It is long enough to elect a successor, and short enough that some clients
+/// still wait for the old leader.
 const STILL: std::ops::Range<u64> = 1_000..3_500;
-/// In ms: so long a leader doesn't reach its group; leases end at its successor meanwhile.
+/// The time for which a leader is partitioned from its group, in ms. Leases expire on its successor in the meantime.
 const ALONE: std::ops::Range<u64> = 4_000..12_000;
-/// In ms: the slowest sync when transactions shall stand half done, and not so long that participants ask for the end.
+/// The maximum sync latency while transactions should pile up half finished, in ms. It is too short to make
+/// participants query the outcome.
 const STRAIN: u64 = 300;
-/// In ms: so long that is so, before two nodes reach nobody.
+/// The duration of the slow syncs before two nodes are isolated, in ms.
 const STRAINED: std::ops::Range<u64> = 1_500..3_000;
-/// In ms, with that: longer than a step of a transaction is waited for.
+/// The total duration of that fault, in ms. It exceeds the timeout of a transaction step.
 const SEVERED: std::ops::Range<u64> = 15_000..26_000;
-/// In ms: what others send to a leader takes longer by this. Its questions are answered in time all the same.
+/// The extra delay of messages to a leader, in ms. Its own requests still complete before their timeouts.
 const DETOUR: std::ops::Range<u64> = 350..600;
-/// In ms: it leads on for so long ...
+/// The time from the start of the delay until the leadership transfer, in ms.
 const INFORMED: std::ops::Range<u64> = 500..1_500;
-/// ... and hears so late, with that.
+/// The total duration of the delay, in ms.
 const LATE: std::ops::Range<u64> = 2_000..4_000;
 
-/// The next leader of a group.
+/// The target of a fault: the next leader of a group.
 pub(crate) struct Aim {
     group: u32,
     since: u64,
     host: Option<HostId>,
-    /// Those who vote in that group are meant too.
+    /// The hosts of the group's voters, if they are targeted too.
     with: std::ops::Range<HostId>,
 }
 
 impl Aim {
-    /// Whether a host loses power in the end.
+    /// Whether a host loses power when the fault ends.
     pub(crate) fn is_at(&self, host: HostId) -> bool {
         self.host
             .is_some_and(|aimed| aimed == host || self.with.contains(&host))
     }
 }
 
-/// Both ways, between a host and others.
+/// Returns the links between a host and the others, in both directions.
 pub(crate) fn around(host: HostId, others: std::ops::Range<HostId>) -> impl Iterator<Item = Cut> {
     let others = others.filter(move |other| *other != host);
     others.flat_map(move |other| [(host, other), (other, host)])
 }
 
 impl Nemesis {
-    /// Nodes begin anew, and two of them don't reach each other; the one that both ask for its vote will lose power.
+    /// Restarts the voters and partitions two of them from each other. A third, from which both request a vote, later
+    /// loses power.
     pub(crate) fn split_votes(&mut self, world: &mut World) -> Option<Begun> {
         let mut voters: Vec<HostId> = (0..world.plan.voters).collect();
         if !self.active.is_empty() || voters.iter().any(|host| !world.hosts[*host].is_up()) {
@@ -57,7 +60,7 @@ impl Nemesis {
         }
         self.random.shuffle(&mut voters);
         let [asked, one, other] = voters[..3] else {
-            unreachable!("three at least");
+            unreachable!("a plan has at least three voters");
         };
         for host in voters {
             world.hosts[host].restart(false, u64::MAX);
@@ -73,8 +76,8 @@ impl Nemesis {
         })
     }
 
-    /// Disks are slow, and the leader of some group dies. Its successor will lose power; half of the time, if it is the
-    /// one that all others need, with all who could follow it.
+    /// Slows the disks and kills the leader of a group. Its successor later loses power. If the placement group is
+    /// targeted, all of its voters may lose power together.
     pub(crate) fn unseat(&mut self, world: &mut World) -> Option<Begun> {
         let nodes = world.nodes();
         let is_down = |host: HostId| !world.hosts[host].is_up();
@@ -87,7 +90,7 @@ impl Nemesis {
             _ => (GroupId::PLACEMENT.0, 0..world.plan.voters),
         };
         let (_, leader) = world.leaders.newest(group)?;
-        // Where all are meant, the others go on as fast as ever.
+        // If all voters are targeted, the other nodes keep their normal speed.
         let slow = if with.is_empty() { nodes } else { with.clone() };
         for host in slow.clone() {
             world.hosts[host].sync_max = self.random.u64(50..SLOW_MAX / 2);
@@ -105,7 +108,7 @@ impl Nemesis {
         })
     }
 
-    /// Those that are aimed at have been elected: they don't lead for long.
+    /// Detects newly elected targets and schedules their power loss shortly afterwards.
     pub(crate) fn take_aim(&mut self, world: &World) {
         for fault in &mut self.active {
             let Some(aim) = fault.aim.as_mut().filter(|aim| aim.host.is_none()) else {
@@ -119,8 +122,8 @@ impl Nemesis {
         }
     }
 
-    /// A node dies and is behind when it comes back; then another one, from which it may have to get what it lacks, has
-    /// lost power and rotten.
+    /// Kills a node so that it lags when it restarts. Another node, from which it may have to catch up, later loses
+    /// power and suffers bit rot.
     pub(crate) fn leave_behind(&mut self, world: &mut World) -> Option<Begun> {
         let behind = self.host(world, world.nodes())?;
         world.hosts[behind].crash(false, u64::MAX);
@@ -134,12 +137,12 @@ impl Nemesis {
         })
     }
 
-    /// The leader of a group stands still, or reaches no other node, for as long as it takes to have a successor and some
-    /// more. Clients reach it all the while.
+    /// Pauses a group's leader, or partitions it from all other nodes, until after a successor is elected. Clients stay
+    /// connected to it throughout.
     pub(crate) fn depose(&mut self, world: &mut World) -> Option<Begun> {
         let group = self.random.u32(0..=world.plan.groups);
         let (_, leader) = world.leaders.newest(group)?;
-        // Unless it has a fault already.
+        // Skip a host that already has a fault.
         self.host(world, leader..leader + 1)?;
         let (cuts, lasts) = match self.random.bool() {
             true => {
@@ -157,11 +160,11 @@ impl Nemesis {
         })
     }
 
-    /// The oracle keeps one follower, and the others elect a new one. Groups with two replicas on the side of the old one keep
-    /// their majority there, and go on asking it for revisions.
+    /// Partitions the oracle and one follower from the other nodes, which elect a new oracle. Groups with two replicas
+    /// on the old oracle's side keep their quorum there, and continue to request revisions from it.
     pub(crate) fn split(&mut self, world: &mut World) -> Option<Begun> {
         let (_, oracle) = world.leaders.newest(GroupId::PLACEMENT.0)?;
-        // Unless it has a fault already.
+        // Skip a host that already has a fault.
         self.host(world, oracle..oracle + 1)?;
         let follower = self.host(world, world.nodes()).filter(|h| *h != oracle)?;
         let few = vec![oracle, follower];
@@ -178,8 +181,8 @@ impl Nemesis {
         })
     }
 
-    /// Two nodes reach nobody, so that groups that have two replicas there have no majority. The placement group keeps
-    /// its own: others go on.
+    /// Isolates two nodes, so that groups with two replicas on them lose their quorum. The placement group keeps its
+    /// quorum, so the other groups continue.
     pub(crate) fn sever(&mut self, world: &mut World) -> Option<Begun> {
         let voters = world.plan.voters;
         let mut nodes: Vec<HostId> = world.nodes().collect();
@@ -206,15 +209,15 @@ impl Nemesis {
         })
     }
 
-    /// All that other nodes send to the leader of a group takes long, and it hands over: there is a successor, who answers
-    /// clients, before it hears of that.
+    /// Delays all messages from other nodes to a group's leader, and then transfers its leadership. The successor
+    /// serves clients before the old leader learns of the change.
     pub(crate) fn keep_in_the_dark(&mut self, world: &mut World) -> Option<Begun> {
         let group = match self.random.bool() {
             true => GroupId::PLACEMENT.0,
             false => self.random.u32(1..=world.plan.groups),
         };
         let (_, leader) = world.leaders.newest(group)?;
-        // Unless it has a fault already.
+        // Skip a host that already has a fault.
         self.host(world, leader..leader + 1)?;
         let others = world.nodes().filter(|host| *host != leader);
         let ways: Vec<Cut> = others.map(|host| (host, leader)).collect();

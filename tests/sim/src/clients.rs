@@ -1,4 +1,4 @@
-//! Clients that write, read and compare keys of many groups.
+//! Clients that write, read and compare keys across many groups.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +17,13 @@ use tokio::time::sleep;
 use crate::plan::Plan;
 use crate::scene::{Scene, deadline, place, put};
 
-/// What a visitor of a directory does there.
+/// The number of operations in one visit to a directory.
 const VISIT: u64 = 16;
-/// In ms: its longest pause.
+/// The maximum pause between the operations of a visit, in ms.
 const VISIT_PAUSE: u64 = 120;
-/// Registers, and lists, of a directory.
+/// The number of registers per directory, and also the number of lists.
 const KEYS: u64 = 2;
-/// A request with a name is sent again so often while its outcome isn't known.
+/// The maximum number of attempts of a request with an idempotency key while its outcome is unknown.
 const ATTEMPTS_MAX: usize = 4;
 
 pub(crate) struct Client {
@@ -31,11 +31,12 @@ pub(crate) struct Client {
     router: Router,
     log: ClientLog,
     random: fastrand::Rng,
-    /// The only one that it uses.
+    /// The only directory that the client uses, if it is restricted to one.
     directory: Option<u64>,
 }
 
-/// The stored text of a register's number. Every third one is padded to a size that is stored apart from its key.
+/// Returns the stored text of a register value. Every third value is padded so that it is stored separately from its
+/// key.
 pub(crate) fn register_text(number: u64) -> String {
     let width = if number.is_multiple_of(3) { 1100 } else { 0 };
     format!("{number:<width$}")
@@ -45,7 +46,7 @@ fn text_of(number: &Value) -> String {
     register_text(number.as_u64().expect("a register holds a number"))
 }
 
-/// The value of a record: a register's number, or a list's elements.
+/// Decodes a record as a register's number or a list's elements.
 pub(crate) fn read_value(key: &str, record: Option<&Record>) -> Value {
     let Some(record) = record else {
         return Value::Null;
@@ -55,12 +56,12 @@ pub(crate) fn read_value(key: &str, record: Option<&Record>) -> Value {
         true => elements(text),
         false => match text.trim_end().parse::<u64>() {
             Ok(number) if text == register_text(number) => Value::from(number),
-            Ok(_) | Err(_) => panic!("{key} has what nobody wrote: {record:?}"),
+            Ok(_) | Err(_) => panic!("{key} has a value that no client wrote: {record:?}"),
         },
     }
 }
 
-/// An item of a listing as histories have it: key, value, revision of its last change.
+/// Converts a listing item to the history format: key, value and modification revision.
 pub(crate) fn shown(item: &Item) -> Value {
     let key = std::str::from_utf8(&item.key).expect("ours");
     let record = item.record.as_ref();
@@ -68,7 +69,7 @@ pub(crate) fn shown(item: &Item) -> Value {
     json!([key, read_value(key, record), changed])
 }
 
-/// Any register.
+/// Returns a random register key.
 pub(crate) fn register(plan: &Plan, random: &mut fastrand::Rng) -> String {
     key(plan, random, 'r')
 }
@@ -82,7 +83,7 @@ fn key_in(directory: u64, random: &mut fastrand::Rng, kind: char) -> String {
     format!("/p/{directory}/{kind}{}", random.u64(0..KEYS))
 }
 
-/// Lists are named `l…`.
+/// Whether a key is a list. List names start with `l`.
 pub(crate) fn is_list(key: &str) -> bool {
     let name = key.rsplit('/').next();
     name.is_some_and(|name| name.starts_with('l'))
@@ -100,7 +101,7 @@ impl Client {
         }
     }
 
-    /// Works until the clients' time is over.
+    /// Runs random operations until the workload ends.
     pub(crate) async fn play(mut self) {
         while !self.scene.recorder.is_over() {
             let pause = self.random.u64(0..self.scene.plan.think_max);
@@ -112,7 +113,7 @@ impl Client {
         }
     }
 
-    /// Uses one directory for a while.
+    /// Runs a fixed number of operations in one directory.
     pub(crate) async fn visit(mut self, directory: u64) {
         self.directory = Some(directory);
         for _ in 0..VISIT {
@@ -132,7 +133,7 @@ impl Client {
         }
     }
 
-    /// Two different keys.
+    /// Returns two distinct keys.
     fn two(&mut self, kind: char) -> [String; 2] {
         let first = self.key(kind);
         loop {
@@ -184,14 +185,14 @@ impl Client {
         self.run(Vec::new(), steps).await;
     }
 
-    /// A write that all watchers see; its revision, if it was answered.
+    /// Performs a write that all watchers see. Returns its revision if it succeeded.
     pub(crate) async fn write_last(&mut self) -> Option<u64> {
         let value = self.scene.recorder.value();
         self.run(Vec::new(), vec![json!(["w", "/p/0/r0", value])])
             .await
     }
 
-    /// Does something, and writes down what came of it; the revision, if it was answered.
+    /// Executes and records a transaction. Returns its revision if it succeeded.
     async fn run(&mut self, compares: Vec<(String, Value)>, steps: Vec<Value>) -> Option<u64> {
         let txn = compares.iter().fold(TxnBuilder::new(), compare);
         let txn = steps.iter().fold(txn, step).build();
@@ -211,9 +212,9 @@ impl Client {
             let named = name.map(|name| idempotency_key(txn, name));
             let sent = self.router.txn(txn.clone(), named, deadline()).await;
             match sent {
-                // It has happened; what it read isn't known any more.
+                // The transaction was applied, but its read results are no longer available.
                 Ok(answer) if answer.done.forgotten => {
-                    return Ended::Unknown("what it read is forgotten".to_owned());
+                    return Ended::Unknown("the read results are no longer available".to_owned());
                 }
                 Ok(answer) => match &answer.done.problem {
                     None => return Ended::Answer(answer),
@@ -230,7 +231,7 @@ impl Client {
                 Err(error) => unknown = Some(error.to_string()),
             }
             sleep(Duration::from_millis(100)).await;
-            // Without a name it isn't sent again.
+            // A request without an idempotency key is not retried.
             if name.is_none() {
                 break;
             }
@@ -239,7 +240,7 @@ impl Client {
     }
 }
 
-/// The findings of the steps of a transaction.
+/// Converts a transaction's response to the history format.
 fn answered(mut steps: Vec<Value>, answer: &Transacted) -> Answered {
     let held = answer.done.path.first() == Some(&true);
     let mut mods = Vec::new();

@@ -1,15 +1,15 @@
-//! All randomness of the process from one seed, also that of the libraries.
+//! Derives all randomness in the process, including that of libraries, from one seed.
 //!
-//! The keys of hash maps, the order in which tokio polls a `select!` and wakes watchers, and the election
-//! timeouts of openraft all begin with bytes from the system's `getrandom`. This program has its own, which the
-//! linker takes before the C library's. With it one seed gives one run; without it the product would need a random
-//! source passed through every one of its libraries.
+//! Hash map keys, the order in which tokio polls a `select!` and wakes watchers, and openraft's election timeouts are
+//! all seeded by the system's `getrandom`. This program defines its own `getrandom`, which the linker prefers to the C
+//! library's, so a seed determines the whole run. Otherwise the product would have to pass a random source through all
+//! of its libraries.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 static STATE: AtomicU64 = AtomicU64::new(0);
 
-/// From here on the sequence of this seed is drawn.
+/// Reseeds the process-wide generator.
 pub(crate) fn seed(seed: u64) {
     STATE.store(seed, Ordering::Relaxed);
 }
@@ -29,14 +29,14 @@ pub(crate) fn fill(bytes: &mut [u8]) {
     }
 }
 
-/// In place of the C library's.
+/// Replaces the C library's `getrandom`.
 ///
 /// # Safety
 ///
-/// As there: `buffer` has room for `length` bytes.
+/// `buffer` must be valid for writes of `length` bytes.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, _flags: u32) -> isize {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller guarantees that `buffer` is valid for `length` bytes.
     fill(unsafe { std::slice::from_raw_parts_mut(buffer, length) });
     isize::try_from(length).unwrap_or(isize::MAX)
 }

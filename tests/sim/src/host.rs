@@ -1,9 +1,9 @@
-//! A host: a process of the product on a machine with a disk and clocks of its own.
+//! A simulated host: one product process on a machine with its own disk and clocks.
 //!
-//! Each process has a runtime of one thread whose clock stands still until the world lets it run a step. So
-//! a host can be paused, and its clock jumps when it goes on, as with SIGSTOP; its clock can be fast or slow;
-//! and when it dies, its runtime is dropped in the middle of whatever it did. (Simulators that step all of their
-//! hosts at once, as turmoil does, have no pauses and no clocks that differ.)
+//! Each process has a single-threaded runtime whose clock advances only when the world runs it for a step. A host can
+//! therefore be paused, with a clock jump on resume as after SIGSTOP, and its clock can run fast or slow. A crash drops
+//! the runtime in the middle of its work. Simulators that step all hosts together, such as turmoil, cannot model pauses
+//! or clock drift.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -23,47 +23,47 @@ use tokio_util::sync::CancellationToken;
 use crate::entropy;
 use crate::wire::{HostId, Wire};
 
-/// The beginning of the simulations, in ms of Unix time.
+/// The start time of every simulation, in ms of Unix time.
 const EPOCH_MS: u64 = 1_790_000_000_000;
 
-/// The bytes of unlogged changes that states hold before they are flushed: one for each host.
+/// The flush thresholds for unlogged state changes, in bytes. Each host uses one of them.
 const FLUSH_BYTES: [usize; 3] = [8 << 10, 128 << 10, 8 << 20];
 
-/// So far from its end a log rots at most, in entries.
+/// The maximum distance of a corrupted record from the end of its log, in entries.
 const ENDS: usize = 30;
 
-/// The wall clock of the host that runs.
+/// The wall clock of the currently running host.
 static WALL_MS: AtomicU64 = AtomicU64::new(EPOCH_MS);
 
-/// The time of day for the host that runs, in ms of Unix time.
+/// Returns the wall clock time of the currently running host, in ms of Unix time.
 pub(crate) fn unix_ms() -> u64 {
     WALL_MS.load(Ordering::Relaxed)
 }
 
-/// The parts of a process that show themselves while it serves.
+/// The handles that a process exposes while it is serving.
 #[derive(Clone)]
 pub(crate) struct Alive {
     pub(crate) router: Router,
     pub(crate) replicas: Arc<caucus_raft::Host>,
 }
 
-/// A machine's memory of its process beside the engine.
+/// The node identity that a machine persists outside the engine.
 #[derive(Default)]
 struct Identity {
     node: Option<NonZeroU32>,
     cluster_id: Option<Bytes>,
 }
 
-/// Damages of a disk, after which its node may end by itself, or stop some of its replicas; for good.
+/// Permanent disk damage, after which the node may exit or stop some of its replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Damage {
-    /// There is nothing on it any more.
+    /// The disk is empty.
     Wiped,
-    /// Some of it isn't what was written.
+    /// Some data on the disk is corrupt.
     Rotten,
 }
 
-/// Runs in a process as soon as it serves.
+/// A workload that starts as soon as the process is serving.
 pub(crate) type Program = Arc<dyn Fn(&Router) + Send + Sync>;
 
 pub(crate) struct Host {
@@ -75,22 +75,22 @@ pub(crate) struct Host {
     pub(crate) engine: MemoryEngine,
     identity: Arc<Mutex<Identity>>,
     storage_id: Bytes,
-    /// The damage of its disk.
+    /// The damage to the host's disk, if any.
     damage: Option<Damage>,
     alive: Arc<Mutex<Option<Alive>>>,
-    /// The reason that the process ended by itself.
+    /// The error with which the process exited, if any.
     ended: Arc<Mutex<Option<Error>>>,
-    /// The longest sync, in ms.
+    /// The maximum sync latency, in ms.
     pub(crate) sync_max: u64,
     sync_due: Option<u64>,
     random: fastrand::Rng,
     pub(crate) is_paused: bool,
-    /// The jump that its clock has still to make.
+    /// The time spent paused, by which the clock jumps on resume, in ms.
     owed: u64,
-    /// Thousandths of the world's.
+    /// The clock rate, in thousandths of the world's rate.
     rate: u64,
     rest: u64,
-    /// Of its wall clock, in ms.
+    /// The offset of the wall clock, in ms.
     pub(crate) wall_ahead: i64,
 }
 
@@ -135,14 +135,17 @@ impl Host {
         self.runtime.is_some()
     }
 
-    /// Its parts, as long as it serves.
+    /// Returns the handles of the process while it is serving.
     pub(crate) fn alive(&self) -> Option<Alive> {
-        self.alive.lock().expect("no panic under this lock").clone()
+        self.alive
+            .lock()
+            .expect("the mutex is not poisoned")
+            .clone()
     }
 
-    /// The reason that its process ended by itself, if it did and hadn't to.
+    /// Returns the error with which the process exited, unless disk damage explains it.
     pub(crate) fn ended(&self) -> Option<String> {
-        let ended = self.ended.lock().expect("no panic under this lock");
+        let ended = self.ended.lock().expect("the mutex is not poisoned");
         let had_to = |error: &&Error| match self.damage {
             Some(Damage::Wiped) => matches!(error, Error::Refused(_)),
             Some(Damage::Rotten) => matches!(error, Error::Host(_)),
@@ -156,12 +159,12 @@ impl Host {
         self.damage
     }
 
-    /// The machine gets an empty disk, and with it everything that its process remembered.
+    /// Replaces the disk with an empty one, which also erases the node's identity.
     pub(crate) fn wipe(&mut self) {
         self.crash(true, 0);
         self.engine = self.engine.wipe();
         self.engine.hold_syncs();
-        *self.identity.lock().expect("no panic under this lock") = Identity {
+        *self.identity.lock().expect("the mutex is not poisoned") = Identity {
             node: self.settings.node,
             cluster_id: None,
         };
@@ -169,12 +172,12 @@ impl Host {
         self.damage = Some(Damage::Wiped);
     }
 
-    /// The end of a log rots: of some logs, one of the last records.
+    /// Corrupts one of the last records in a random subset of the logs.
     pub(crate) fn rot_ends(&mut self, random: &mut fastrand::Rng) {
         let mut logs: BTreeMap<Bytes, Vec<Bytes>> = BTreeMap::new();
         let engine = self.engine.clone();
         let scanned = engine.scan(Space::Log, b"", b"", Direction::Forward);
-        let mut scan = scanned.expect("memory can be read");
+        let mut scan = scanned.expect("the in-memory engine can be scanned");
         while let Ok(Some((key, _))) = scan.next() {
             if is_entry(&key) {
                 let storage = key.slice(..size_of::<keys::StorageId>());
@@ -193,8 +196,8 @@ impl Host {
         }
     }
 
-    /// A value rots. A record of the log has a checksum of its own, which has to find it; the others have those of the
-    /// engine.
+    /// Corrupts one value. A log record has its own checksum, which must detect the corruption. Other values rely on
+    /// the engine's checksums.
     pub(crate) fn rot(&mut self, space: Space, number: u64) {
         let Some(key) = self.engine.pick(space, number) else {
             return;
@@ -203,23 +206,23 @@ impl Host {
             true => self.engine.rot(space, &key, number),
             false => self.engine.spoil(space, &key),
         };
-        assert!(has_rotted, "it has just been there");
+        assert!(has_rotted, "the key that was just picked must exist");
         self.damage = Some(Damage::Rotten);
     }
 
     /// Starts the process.
     pub(crate) fn boot(&mut self) {
-        assert!(self.runtime.is_none(), "one process a host");
+        assert!(self.runtime.is_none(), "the host already runs a process");
         self.wire.boot(self.id);
         let runtime = Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
             .build();
-        let runtime = runtime.expect("a runtime needs nothing of the system");
-        *self.ended.lock().expect("no panic under this lock") = None;
+        let runtime = runtime.expect("failed to build the runtime");
+        *self.ended.lock().expect("the mutex is not poisoned") = None;
         (self.owed, self.rest, self.is_paused) = (0, 0, false);
         let net = self.wire.net(self.id);
-        let identity = self.identity.lock().expect("no panic under this lock");
+        let identity = self.identity.lock().expect("the mutex is not poisoned");
         let parts = Parts {
             settings: Settings {
                 node: identity.node,
@@ -239,36 +242,36 @@ impl Host {
         let (identity, program) = (self.identity.clone(), self.program.clone());
         runtime.spawn(async move {
             if let Err(error) = live(parts, &identity, &alive, &program).await {
-                *ended.lock().expect("no panic under this lock") = Some(error);
+                *ended.lock().expect("the mutex is not poisoned") = Some(error);
             }
         });
         self.runtime = Some(runtime);
     }
 
-    /// The process dies. `keep`: of what isn't synced so many batches are on the disk all the same.
+    /// Kills the process. `keep` is the number of unsynced batches that survive on disk.
     pub(crate) fn crash(&mut self, with_machine: bool, keep: u64) {
         self.wire.crash(self.id, with_machine);
-        *self.alive.lock().expect("no panic under this lock") = None;
+        *self.alive.lock().expect("the mutex is not poisoned") = None;
         self.engine = self.engine.crash_with(keep);
         self.engine.hold_syncs();
         self.sync_due = None;
         self.runtime = None;
     }
 
-    /// The same, and it is started again at once.
+    /// Kills the process and restarts it immediately.
     pub(crate) fn restart(&mut self, with_machine: bool, keep: u64) {
         self.crash(with_machine, keep);
         self.boot();
     }
 
-    /// Lets a task run in its process.
+    /// Spawns a task in the host's process.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         if let Some(runtime) = &self.runtime {
             runtime.spawn(task);
         }
     }
 
-    /// Runs for a step of the world.
+    /// Runs the host for one step of the world.
     pub(crate) fn step(&mut self, now: u64, ms: u64) {
         if self.is_paused {
             self.owed += ms;
@@ -306,12 +309,12 @@ impl Host {
     }
 }
 
-/// Whether a key of the logs is that of an entry.
+/// Whether a key in the log space belongs to a log entry.
 fn is_entry(key: &[u8]) -> bool {
     key[size_of::<keys::StorageId>()] == log_kind::ENTRY
 }
 
-/// The life of a process.
+/// The main function of a simulated process.
 async fn live(
     parts: Parts,
     identity: &Mutex<Identity>,
@@ -320,17 +323,17 @@ async fn live(
 ) -> Result<(), Error> {
     let node = Node::start(parts).await?;
     let (number, cluster_id) = node.register().await?;
-    *identity.lock().expect("no panic under this lock") = Identity {
+    *identity.lock().expect("the mutex is not poisoned") = Identity {
         node: NonZeroU32::new(number.0),
         cluster_id: Some(cluster_id),
     };
     let serving = node.serve(number)?;
     program(&serving.router);
-    *alive.lock().expect("no panic under this lock") = Some(Alive {
+    *alive.lock().expect("the mutex is not poisoned") = Some(Alive {
         router: serving.router.clone(),
         replicas: node.host().clone(),
     });
-    // Only a crash ends it.
+    // The process runs until it crashes.
     std::future::pending::<()>().await;
     node.stop(Some(serving)).await;
     Ok(())

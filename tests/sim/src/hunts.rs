@@ -1,10 +1,10 @@
-//! Where each planted bug is looked for.
+//! The faults or tests that expose each planted bug.
 
 use caucus_planted::{self as planted, Bug};
 
 use crate::plan::Kind;
 
-/// Bugs that need a fault which not all runs have.
+/// The bugs that require a fault that not every run has.
 const NEEDS: &[(Bug, Kind)] = &[
     (planted::RECORD_NOT_CHECKED, Kind::Rot),
     (planted::TRANSFER_TO_ONE_BEHIND, Kind::HandOver),
@@ -27,20 +27,20 @@ const NEEDS: &[(Bug, Kind)] = &[
     (planted::GRANTED_ABOVE_CEILING, Kind::YoungLeader),
 ];
 
-/// Bugs that no simulated cluster has shown, and what fails without their rule.
+/// The bugs that no simulation has exposed, each with the test that covers it instead.
 const ELSEWHERE: &[(Bug, &str)] = &[
     (planted::LOST_DISK_VOTES, "tests/tests/lost_disk.rs"),
     (planted::LOST_TAIL_ACCEPTED, "tests/tests/damage.rs"),
     (planted::CONTENT_NOT_FENCED, "model N"),
 ];
 
-/// The faults that every run has in which this bug is looked for.
+/// Returns the faults to include in every run that searches for this bug.
 pub(crate) fn faults_for(name: &str) -> impl Iterator<Item = Kind> {
     let own = NEEDS.iter().filter(move |(bug, _)| bug.name == name);
     own.map(|(_, kind)| *kind)
 }
 
-/// What guards against this bug, if the simulation doesn't.
+/// Returns the test that covers this bug, if the simulator does not.
 pub(crate) fn left_to(name: &str) -> Option<&'static str> {
     let own = ELSEWHERE.iter().find(|(bug, _)| bug.name == name);
     own.map(|(_, guard)| *guard)

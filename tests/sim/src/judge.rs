@@ -1,4 +1,5 @@
-//! The end of a run: all is healed, it must come to rest and serve, and all that was told must be true.
+//! The final phase of a run. After all faults are healed, the cluster must converge and serve requests, and every
+//! response must be consistent.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -22,17 +23,17 @@ use crate::host::Alive;
 use crate::scene::{Scene, deadline};
 use crate::world::World;
 
-/// Records of a state, without the id of their storage.
+/// The records of a replica's state, without the storage id prefix.
 type Content = BTreeMap<Bytes, Bytes>;
 
-/// Clients go on so long after all is healed, in ms.
+/// The time for which clients continue after all faults are healed, in ms.
 const AFTER: u64 = 15_000;
-/// All must have come to rest within this, in ms.
+/// The timeout for each convergence check, in ms.
 const LIMIT: u64 = 120_000;
-/// Looks at that, in ms.
+/// The interval between convergence checks, in ms.
 const LOOK_EVERY: u64 = 1_000;
 
-/// Ends a run whose faults are over.
+/// Runs the final checks once all faults are healed.
 pub(crate) fn end(world: &mut World) {
     let end = world.now + AFTER;
     world.wait(AFTER + 1, |world| world.now >= end);
@@ -40,39 +41,41 @@ pub(crate) fn end(world: &mut World) {
     let front = world.fronts().start;
     let alive = |world: &World| world.hosts[front].alive();
     if !world.wait(LIMIT, |world| alive(world).is_some()) {
-        return world.fail("a router doesn't find its cluster again");
+        return world.fail("a router did not reconnect to its cluster");
     }
-    let router = alive(world).expect("it has just been there").router;
+    let router = alive(world)
+        .expect("the router was just seen serving")
+        .router;
     let scene = world.scene.clone();
     world.hosts[front].spawn(close(scene, router));
     let is_closed = |world: &World| world.scene.until.load(Ordering::Relaxed) > 0;
     if !world.wait(LIMIT, is_closed) {
         let standing = standing(world);
         return world.fail(format!(
-            "the cluster doesn't serve again after all is healed: {standing}"
+            "the cluster did not recover after all faults were healed: {standing}"
         ));
     }
     let watches = world.watches;
     let arrived = |world: &World| world.scene.arrived.load(Ordering::Relaxed) >= watches;
     if !world.wait(LIMIT, arrived) {
-        world.fail("a watch doesn't get to the last revision");
+        world.fail("a watch did not reach the last revision");
     }
     let end = world.now + LIMIT;
     while let Some(why) = differences(world) {
         if world.now >= end {
-            return world.fail(format!("replicas don't become equal: {why}"));
+            return world.fail(format!("the replicas did not converge: {why}"));
         }
         world.wait(LOOK_EVERY, |_| false);
     }
 }
 
-/// The word of each replica about itself.
+/// Returns a description of every replica's status.
 fn standing(world: &mut World) -> String {
     let said = Arc::new(Mutex::new(Vec::new()));
     for host in world.nodes() {
         let Some(alive) = world.hosts[host].alive() else {
-            let mut said = said.lock().expect("no panic under this lock");
-            said.push(format!("host {host}: doesn't serve"));
+            let mut said = said.lock().expect("the mutex is not poisoned");
+            said.push(format!("host {host}: not serving"));
             continue;
         };
         for (group, replica) in alive.replicas.stored() {
@@ -83,7 +86,7 @@ fn standing(world: &mut World) -> String {
             world.hosts[host].spawn(async move {
                 let (leads, progress) = (running.leadership(), running.progress());
                 let confirmed = running.confirm().await;
-                let mut said = said.lock().expect("no panic under this lock");
+                let mut said = said.lock().expect("the mutex is not poisoned");
                 said.push(format!(
                     "host {host}: group {group}: {leads:?} {progress:?} {confirmed:?}"
                 ));
@@ -91,11 +94,11 @@ fn standing(world: &mut World) -> String {
         }
     }
     world.wait(10 * LOOK_EVERY, |_| false);
-    let said = said.lock().expect("no panic under this lock");
+    let said = said.lock().expect("the mutex is not poisoned");
     said.join("; ")
 }
 
-/// A last write, which the watchers wait for, and all that there is in the end.
+/// Performs a last write, which the watchers wait for, and records the final state.
 async fn close(scene: Arc<Scene>, router: Router) {
     let mut client = Client::new(&scene, &router);
     let last = loop {
@@ -117,7 +120,7 @@ async fn close(scene: Arc<Scene>, router: Router) {
     };
     let Some(TxnOpAnswer::Ranged(ranged)) = done.answers.first().and_then(|a| a.answer.as_ref())
     else {
-        panic!("a read was answered with {done:?}");
+        panic!("unexpected response to a read: {done:?}");
     };
     let state: Vec<Value> = ranged.items.iter().map(shown).collect();
     let harness = Process::Other("harness".to_owned());
@@ -127,16 +130,16 @@ async fn close(scene: Arc<Scene>, router: Router) {
     scene.until.store(last, Ordering::Relaxed);
 }
 
-/// The differences between replicas of a group; `None`: all are the same.
+/// Describes the first difference between the replicas of a group, or returns `None` if all are identical.
 fn differences(world: &World) -> Option<String> {
     let mut states: BTreeMap<u32, (usize, u64, Content)> = BTreeMap::new();
     for host in world.nodes() {
-        // Its node may be gone, or some of its replicas; those that are there must be as the others.
+        // A damaged host may have lost its node or some replicas, but the remaining replicas must match the others.
         let is_damaged = world.hosts[host].damage().is_some();
         let Some(alive) = world.hosts[host].alive() else {
             match is_damaged {
                 true => continue,
-                false => return Some(format!("host {host} isn't back")),
+                false => return Some(format!("host {host} has not recovered")),
             }
         };
         for (group, replica) in alive.replicas.stored() {
@@ -148,15 +151,17 @@ fn differences(world: &World) -> Option<String> {
                     };
                     let pair = format!("group {group}: hosts {other} and {host}");
                     if *at != applied {
-                        return Some(format!("{pair} are at {at} and {applied}"));
+                        return Some(format!("{pair} have applied up to {at} and {applied}"));
                     }
                     if let Some(key) = difference(first, &content) {
-                        return Some(format!("{pair} differ in {key:x?}"));
+                        return Some(format!("{pair} differ at key {key:x?}"));
                     }
                 }
                 Ok(None) | Err(_) if is_damaged => {}
                 Ok(None) => {
-                    return Some(format!("host {host}: group {group} can't be read"));
+                    return Some(format!(
+                        "host {host}: failed to read the state of group {group}"
+                    ));
                 }
                 Err(why) => return Some(format!("host {host}: group {group} {why}")),
             }
@@ -165,7 +170,8 @@ fn differences(world: &World) -> Option<String> {
     None
 }
 
-/// The position of a replica, and its state, if that can be read; or why it doesn't run.
+/// Returns a replica's applied index and state, or `None` if the state is unreadable. Fails with the reason if the
+/// replica is not running.
 fn standing_of(
     alive: &Alive,
     (group, replica): (u32, u64),
@@ -181,15 +187,15 @@ fn standing_of(
     }
 }
 
-/// The first key in which two states differ.
+/// Returns the first key at which two states differ.
 fn difference(one: &Content, other: &Content) -> Option<Bytes> {
     let keys = one.keys().chain(other.keys());
     let mut differing = keys.filter(|key| one.get(*key) != other.get(*key));
     differing.next().cloned()
 }
 
-/// All that a replica's state holds, but for the records of vnodes: when their changes are gathered depends on how
-/// many entries a replica applied at once.
+/// Returns a replica's state without the vnode records, because the batching of their updates depends on how many
+/// entries the replica applied at once.
 fn content(replica: &caucus_raft::Group) -> Result<Content, caucus_engine::Error> {
     let view = replica.view();
     let range = keys::prefix_range(view.storage());

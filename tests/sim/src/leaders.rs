@@ -1,31 +1,30 @@
-//! All leaders, and that there was one at a time: Raft's election safety, looked at while a run
-//! goes on.
+//! Tracks the leaders during a run and checks Raft's election safety: each term has at most one leader.
 
 use std::collections::BTreeMap;
 
 use crate::wire::HostId;
 use crate::world::World;
 
-/// Between two looks, in ms: who leads does so for longer.
+/// The sampling interval, in ms. A leader stays in office for longer than this.
 const LOOK_EVERY: u64 = 20;
 
-/// The leaders that were seen.
+/// The leaders observed so far.
 #[derive(Debug, Default)]
 pub(crate) struct Leaders {
-    /// By group and term: the replica.
+    /// The leading replica, by group and term.
     seen: BTreeMap<(u32, u64), u64>,
-    /// Of each group the last that was seen for the first time: when, and on which host.
+    /// The most recently discovered leader of each group: when it was first seen, and on which host.
     newest: BTreeMap<u32, (u64, HostId)>,
     next: u64,
 }
 
 impl Leaders {
-    /// The leader of a group that was elected last, and when it was seen first, in ms.
+    /// Returns the time in ms at which a group's latest leader was first seen, and its host.
     pub(crate) fn newest(&self, group: u32) -> Option<(u64, HostId)> {
         self.newest.get(&group).copied()
     }
 
-    /// Looks at all replicas; what can't be.
+    /// Samples all replicas and returns the violations.
     pub(crate) fn look(&mut self, world: &World) -> Vec<String> {
         if world.now < self.next {
             return Vec::new();
@@ -65,13 +64,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_term_has_one_leader() {
+    fn two_leaders_in_one_term_are_detected() {
         let mut leaders = Leaders::default();
         let notes = [(1, 1, 7), (1, 1, 7), (2, 1, 8), (1, 2, 8), (1, 3, 7)];
         for (group, term, replica) in notes {
             assert_eq!(leaders.note(group, term, replica), None);
         }
-        let wrong = leaders.note(1, 2, 7).expect("another one led in that term");
+        let wrong = leaders
+            .note(1, 2, 7)
+            .expect("the term already has another leader");
         assert!(
             wrong.contains("replicas 8 and 7 both led in term 2"),
             "{wrong}"

@@ -1,4 +1,5 @@
-//! Leases: granted, given keys in several groups, renewed, looked at, and ended or left alone.
+//! The lease workload: it grants a lease, attaches keys in several groups, renews the lease, reads the keys, and then
+//! revokes the lease or lets it expire.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,17 +14,17 @@ use tokio::time::{Instant, sleep};
 
 use crate::scene::{Scene, deadline, put};
 
-/// In seconds.
+/// The maximum TTL, in seconds.
 const TTL_MAX: u64 = 4;
 const KEYS: u64 = 3;
-/// Renewals.
+/// The maximum number of renewals per lease.
 const ROUNDS_MAX: u64 = 6;
 const TRUSTING_MAX: u64 = 40;
-/// A lessee that has waited so long for an end has other things to do.
+/// The maximum time for which a client waits for its lease to expire.
 const END_WAIT: Duration = Duration::from_secs(15);
 
-/// `trusts`: looks at nothing while it has a lease, and so hears of no other leader than the one that answers; else some
-/// do now and then.
+/// Runs the lease workload. If `trusts` is set, the client performs no reads while it holds a lease, so it learns of a
+/// new leader only through keepalives. Otherwise it may do so for some leases.
 pub(crate) async fn play(scene: Arc<Scene>, router: Router, number: u64, trusts: bool) {
     let mut lessee = Lessee {
         random: fastrand::Rng::with_seed(scene.plan.seed.rotate_left(29) ^ number),
@@ -40,7 +41,7 @@ pub(crate) async fn play(scene: Arc<Scene>, router: Router, number: u64, trusts:
     }
 }
 
-/// A client that has one lease after the other.
+/// A client that holds one lease at a time.
 struct Lessee {
     scene: Arc<Scene>,
     router: Router,
@@ -51,7 +52,7 @@ struct Lessee {
 }
 
 impl Lessee {
-    /// One lease, from its grant to its end.
+    /// Runs one lease from its grant to its end.
     async fn life(&mut self) {
         let number = self.scene.recorder.value();
         self.lease = number + 1;
@@ -70,7 +71,7 @@ impl Lessee {
             if !attached || !self.keep_alive().await {
                 break;
             }
-            // Who trusts a lease renews it as clients do, when a third of its time is over.
+            // A trusting client renews within a third of the TTL, as real clients do.
             let longest = if trusts { ttl * 333 } else { ttl * 900 };
             sleep(Duration::from_millis(self.random.u64(0..longest))).await;
         }
@@ -82,7 +83,7 @@ impl Lessee {
         }
     }
 
-    /// Until its keys are gone.
+    /// Waits until the lease's keys are deleted.
     async fn await_end(&mut self) {
         let end = Instant::now() + END_WAIT;
         while Instant::now() < end && !self.scene.recorder.is_over() {
@@ -103,7 +104,8 @@ impl Lessee {
         (by, what)
     }
 
-    /// Says what came of it: true if it was done, false if the lease isn't there.
+    /// Records the outcome of a call. Returns true on success, false if the lease was not found, and `None` if the
+    /// outcome is unknown.
     fn end(&self, (by, what): (String, Value), done: Result<(), LeaseError>) -> Option<bool> {
         let kind = match done {
             Ok(()) => Type::Ok,
@@ -141,7 +143,7 @@ impl Lessee {
         self.end(begun, put.and_then(|put| refused(&put.done))) == Some(true)
     }
 
-    /// Whether it is worth going on.
+    /// Sends a keepalive, and returns whether the lease may still exist.
     async fn keep_alive(&self) -> bool {
         let begun = self.begin(json!({"do": "keepalive"}));
         let kept = self.router.keep_alive(self.lease, deadline()).await;
@@ -154,7 +156,7 @@ impl Lessee {
         self.end(begun, revoked);
     }
 
-    /// Whether any key is there.
+    /// Reads the lease's keys, and returns whether any of them exists.
     async fn look(&self) -> Option<bool> {
         let (by, mut what) = self.begin(json!({"do": "look", "keys": self.keys}));
         let read = |txn: TxnBuilder, key: &String| txn.read(&key.clone().into());
@@ -176,7 +178,7 @@ impl Lessee {
     }
 }
 
-/// A transaction that was refused for its lease.
+/// Converts a transaction that was rejected because of its lease into an error.
 fn refused(done: &TxnDone) -> Result<(), LeaseError> {
     match done.problem {
         None => Ok(()),

@@ -1,4 +1,5 @@
-//! Lockers: each takes the lock, does a step that is guarded by its token, and gives it back.
+//! The lock workload: each client acquires the lock, performs a write guarded by its fencing token, and releases the
+//! lock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use tokio::time::sleep;
 use crate::scene::{Scene, apply, deadline, put};
 
 const LOCK: &str = "proof";
-/// In seconds.
+/// The TTL of the lock, in seconds.
 const TTL: u64 = 3;
 
 pub(crate) async fn play(scene: Arc<Scene>, router: Router, number: u64) {
@@ -35,7 +36,7 @@ async fn turn(
     number: u64,
     random: &mut fastrand::Rng,
 ) {
-    // One call at a time, each under a name of its own: an answer that was lost belongs to no later one.
+    // Each call has its own process name, so that a lost response is never attributed to a later call.
     let by = format!("locker-{number}-{}", scene.recorder.process());
     let lock = |token: &Value| json!({"lock": LOCK, "token": token});
     scene
@@ -58,7 +59,7 @@ async fn turn(
     let token = Value::from(held.token);
     scene.recorder.say(Type::Ok, &by, "lock", lock(&token));
     if random.u8(0..4) == 0 {
-        // It thinks for longer than it holds the lock.
+        // The client may pause for longer than the lock's TTL.
         sleep(Duration::from_millis(random.u64(0..3 * TTL * 1000))).await;
     }
     scene
@@ -68,7 +69,7 @@ async fn turn(
     let write = write.put(&"/guarded/a".into(), put(held.token));
     let (kind, _) = apply(router, write).await;
     scene.recorder.say(kind, &by, "guarded", lock(&token));
-    // Whether it could be given back makes no difference: its lease ends.
+    // A failed release is harmless, because the lease expires.
     let released = locks::release(frontend, LOCK, &held.key, held.token, None, deadline());
     drop(released.await);
 }

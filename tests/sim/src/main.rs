@@ -1,14 +1,14 @@
-//! `caucus-sim`: a whole cluster in one process and one thread, with everything from one seed.
+//! `caucus-sim` is a deterministic simulator that runs a whole cluster in one thread, driven by a single seed.
 //!
 //! ```text
 //!  seed ─▶ Plan ─▶ World: hosts (runtime, clocks, disk) ─── wire ─── hosts with routers and clients
-//!                    ▲ Nemesis: crashes, cuts, pauses, disks          │ Recorder
+//!                    ▲ Nemesis: crashes, partitions, pauses, disks    │ Recorder
 //!                    └─ step by step ─▶ healed ─▶ judge ◀─────────────┘ caucus-history
 //! ```
 //!
-//! What runs is the product: `caucus_node` on the in-memory engine, whose un-synced data a crash loses.
-//! Only sockets, disks, clocks and randomness are simulated. The same seed gives the same trace, byte for byte; so a
-//! failure is found again by its number.
+//! The nodes run the product code: `caucus_node` on the in-memory engine, which loses unsynced data in a crash. Only
+//! sockets, disks, clocks and randomness are simulated. The same seed produces the same trace, byte for byte, so the
+//! seed reproduces any failure.
 
 mod aimed;
 mod clients;
@@ -40,58 +40,58 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-/// A simulation does little else than to allocate.
+/// A fast allocator, because allocation dominates the simulator's run time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Simulates clusters, each from one seed.
+/// Run deterministic cluster simulations, one per seed.
 #[derive(Debug, Parser)]
 #[command(version, max_term_width = 100, args_override_self = true)]
 struct Args {
-    /// Runs this seed alone
+    /// Single seed to run
     #[arg(long, value_name = "N", conflicts_with = "seeds")]
     seed: Option<u64>,
-    /// Runs so many seeds
+    /// Number of seeds to run
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     seeds: u64,
-    /// The first of them; by default one that was never used
+    /// First seed to run; defaults to a fresh seed based on the current time
     #[arg(long, value_name = "N")]
     from: Option<u64>,
-    /// Prints all that happens
+    /// Print every packet, fault and history line
     #[arg(long, requires = "seed")]
     trace: bool,
-    /// Simulated seconds with faults
+    /// Duration of the fault injection phase, in simulated seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     length: u64,
-    /// Begins no seed after so many seconds
+    /// Wall-clock time after which no new seed is started, in seconds
     #[arg(long, value_name = "SECONDS")]
     seconds: Option<u64>,
-    /// Writes what came of all seeds to this file, as JSON
+    /// File to which a JSON summary of all seeds is written
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
-    /// So many at a time; by default one a core
+    /// Number of seeds to run in parallel; defaults to the number of cores
     #[arg(long, value_name = "COUNT")]
     jobs: Option<usize>,
-    /// The bug that is planted in every run; with more than one seed, the first that finds it ends them.
-    /// `all`: one after the other
+    /// Bug to plant in every run, or `all` to try each in turn. With several seeds, the search stops at the first seed
+    /// that finds the bug
     #[arg(long, value_name = "NAME")]
     planted: Option<String>,
-    /// Kinds of faults that every run has, whatever else it draws: for what a rare one finds
+    /// Fault kinds to include in every run, in addition to those that the seed selects; useful for rare faults
     #[arg(long, value_name = "FAULT,…", value_delimiter = ',', value_parser = plan::Kind::named)]
     with: Vec<plan::Kind>,
-    /// The directory in which histories of runs that failed are kept
+    /// Directory in which the histories of failed runs are saved
     #[arg(long, value_name = "DIR", default_value = "target/sim")]
     keep: PathBuf,
 }
 
-/// The log of the simulated nodes goes to standard error if this is set, as `RUST_LOG` would be.
+/// The environment variable that sends the simulated nodes' logs to standard error. It has the syntax of `RUST_LOG`.
 const LOG: &str = "CAUCUS_SIM_LOG";
 
 fn main() -> ExitCode {
     let args = Args::parse();
     let Some(seed) = args.seed else {
         let is_known = |name| name == "all" || caucus_planted::ALL.iter().any(|b| b.name == name);
-        // Or the first run would refuse it, which looks like a bug that was found.
+        // Otherwise the first run would reject the name, and that failure would look like a found bug.
         if let Some(name) = args.planted.as_deref()
             && !(caucus_planted::COMPILED_IN && is_known(name))
         {
@@ -130,10 +130,10 @@ fn main() -> ExitCode {
 fn unknown_bug() -> ExitCode {
     if caucus_planted::COMPILED_IN {
         let names = caucus_planted::ALL.map(|bug| bug.name);
-        eprintln!("there are the bugs {}", names.join(", "));
+        eprintln!("unknown bug; expected one of: {}", names.join(", "));
     } else {
         eprintln!(
-            "no bugs are compiled into this program: tests/sim/planted builds one that has them"
+            "this binary was built without planted bugs; use tests/sim/planted to build one with them"
         );
     }
     ExitCode::from(2)

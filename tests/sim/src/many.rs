@@ -1,7 +1,7 @@
-//! Many seeds, each in a process of its own, so that one that hangs or aborts is only one that failed.
+//! Runs many seeds, each in its own process, so that a hang or abort fails only that seed.
 #![allow(
     clippy::disallowed_methods,
-    reason = "here, outside of the simulated world, time is the real one"
+    reason = "this code runs outside the simulation, in real time"
 )]
 
 use std::collections::BTreeMap;
@@ -15,10 +15,10 @@ use serde_json::{Value, json};
 
 use crate::{Args, hunts};
 
-/// A run hangs that has used the processor for so long, or not at all while so much time passed. Time alone says nothing: a
-/// busy machine gives it to others.
+/// A run counts as hung once it has used this much CPU time, or has used none for this long. Wall-clock time alone is
+/// unreliable on a busy machine.
 const LIMIT: Duration = Duration::from_secs(300);
-/// In which Linux tells the time of a process on the processor.
+/// The unit in which Linux reports a process's CPU time.
 const TICK: Duration = Duration::from_millis(10);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
@@ -33,7 +33,7 @@ struct Sum {
     failed: BTreeMap<u64, String>,
 }
 
-/// Runs what is asked for, and prints a line for each failure and one in the end.
+/// Runs the requested seeds, and prints a line for each failure and a final summary.
 pub(crate) fn run(args: &Args) -> ExitCode {
     let first = args.from.unwrap_or_else(fresh);
     match args.planted.as_deref() {
@@ -42,7 +42,7 @@ pub(crate) fn run(args: &Args) -> ExitCode {
             let names = caucus_planted::ALL.map(|bug| bug.name);
             let found = names.map(|name| match hunts::left_to(name) {
                 Some(guard) => {
-                    println!("| {name} | not looked for | {guard} |");
+                    println!("| {name} | not searched | {guard} |");
                     true
                 }
                 None => hunt(args, name, first),
@@ -74,7 +74,7 @@ fn plain(args: &Args, first: u64) -> ExitCode {
         }
     }
     println!(
-        "{} seeds from {first}, {hours:.1} simulated hours, {} answers checked, {} failed, faults {:?}",
+        "{} seeds from {first}, {hours:.1} simulated hours, {} responses checked, {} failed, faults {:?}",
         sum.seeds,
         sum.checked,
         sum.failed.len(),
@@ -83,7 +83,7 @@ fn plain(args: &Args, first: u64) -> ExitCode {
     ExitCode::from(u8::from(!sum.failed.is_empty()))
 }
 
-/// Looks for a planted bug; whether it is found. A seed that fails without the bug too shows nothing.
+/// Searches for a planted bug, and returns whether it was found. A seed that also fails without the bug does not count.
 fn hunt(args: &Args, name: &str, first: u64) -> bool {
     let sum = all(args, Some(name), first);
     match sum.failed.first_key_value() {
@@ -92,19 +92,21 @@ fn hunt(args: &Args, name: &str, first: u64) -> bool {
             let mut without = Sum::default();
             without.add(*seed, &one(args, Some(name), false, *seed));
             match without.failed.get(seed) {
-                Some(wrong) => println!("| {name} | seed {seed} fails without it | {wrong} |"),
+                Some(wrong) => {
+                    println!("| {name} | seed {seed} also fails without the bug | {wrong} |")
+                }
                 None => println!("| {name} | {} | {wrong} |", seed - first + 1),
             }
             without.failed.is_empty()
         }
         None => {
-            println!("| {name} | not in {} | |", sum.seeds);
+            println!("| {name} | not found in {} seeds | |", sum.seeds);
             false
         }
     }
 }
 
-/// Runs the seeds, all of them or, with a bug, until it is found.
+/// Runs all seeds, or stops at the first failure if a bug is planted.
 fn all(args: &Args, planted: Option<&str>, first: u64) -> Sum {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let jobs = args.jobs.unwrap_or(cores).max(1);
@@ -125,7 +127,7 @@ fn all(args: &Args, planted: Option<&str>, first: u64) -> Sum {
                         return;
                     }
                     let report = one(args, planted, true, seed);
-                    let mut sum = sum.lock().expect("no panic under this lock");
+                    let mut sum = sum.lock().expect("the mutex is not poisoned");
                     sum.add(seed, &report);
                     let is_found = planted.is_some() && !sum.failed.is_empty();
                     found.fetch_or(is_found, Ordering::Relaxed);
@@ -133,18 +135,18 @@ fn all(args: &Args, planted: Option<&str>, first: u64) -> Sum {
             });
         }
     });
-    let mut sum = sum.into_inner().expect("no panic under this lock");
+    let mut sum = sum.into_inner().expect("the mutex is not poisoned");
     sum.seconds = begun.elapsed().as_secs();
     sum
 }
 
-/// A seed that was never used, as far as the clock goes.
+/// Returns a fresh seed based on the current time.
 fn fresh() -> u64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     since.map_or(1, |since| since.as_millis() as u64)
 }
 
-/// Runs a seed with the faults that a bug needs, and if it `plants` with that bug.
+/// Runs one seed with the faults that `bug` requires. The bug itself is planted only if `plants` is set.
 fn one(args: &Args, bug: Option<&str>, plants: bool, seed: u64) -> Result<Value, String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
     let mut command = Command::new(program);
@@ -160,7 +162,7 @@ fn one(args: &Args, bug: Option<&str>, plants: bool, seed: u64) -> Result<Value,
     }
     command.stdin(Stdio::null()).stdout(Stdio::piped());
     let mut child = command.spawn().map_err(|error| error.to_string())?;
-    // It prints one line in the end, which a pipe has room for.
+    // The child prints a single line at the end, which fits in the pipe buffer.
     let (mut worked, mut since) = (Duration::ZERO, Instant::now());
     let status = loop {
         if let Some(status) = child.try_wait().map_err(|error| error.to_string())? {
@@ -171,25 +173,28 @@ fn one(args: &Args, bug: Option<&str>, plants: bool, seed: u64) -> Result<Value,
             (worked, since) = (now, Instant::now());
         }
         if worked > LIMIT || since.elapsed() > LIMIT {
-            // It may have ended in this moment.
+            // The child may have just exited.
             let _ = child.kill();
             let _ = child.wait();
-            return Err(format!("it hangs after {} s of work", worked.as_secs()));
+            return Err(format!(
+                "the run hung after {} s of CPU time",
+                worked.as_secs()
+            ));
         }
         std::thread::sleep(LOOK_EVERY);
     };
     let mut text = String::new();
-    let mut output = child.stdout.take().expect("it is a pipe");
+    let mut output = child.stdout.take().expect("stdout is piped");
     let read = output.read_to_string(&mut text);
     read.map_err(|error| error.to_string())?;
     let line = text.lines().last().unwrap_or_default();
     serde_json::from_str(line).map_err(|_| format!("{status}: {line}"))
 }
 
-/// The time that a process has had on the processor; `None` if there is none such.
+/// Returns the CPU time of a process, or `None` if the process does not exist.
 fn work_of(process: u32) -> Option<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
-    // The name, in brackets, may have spaces. 11 fields after it: for itself, and for it in the kernel.
+    // The parenthesized name may contain spaces. The user and system times follow 11 fields after it.
     let (_, fields) = stat.rsplit_once(')')?;
     let mut ticks = fields.split_whitespace().skip(11).map(str::parse::<u32>);
     Some(TICK * (ticks.next()?.ok()? + ticks.next()?.ok()?))

@@ -1,4 +1,4 @@
-//! Faults and their times.
+//! The nemesis, which schedules, injects and heals faults.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,57 +23,58 @@ use crate::scene::deadline;
 use crate::wire::{HostId, Weather};
 use crate::world::World;
 
-/// In ms. Names of requests are kept for an hour: it must not matter.
+/// The maximum wall clock jump, in ms. It exceeds the one-hour retention of idempotency keys, which must not be
+/// affected.
 const WALL_JUMP_MAX: i64 = 2 * 3_600_000;
 
-/// Groups that there are at most.
+/// The maximum number of groups.
 const GROUPS_MAX: usize = 8;
 
-/// Whoever is made leader has the votes by then, or somebody else leads.
+/// The timeout of a leadership transfer. By then the target has won the election, or another replica leads.
 const VOTES_WITHIN: Duration = Duration::from_secs(2);
 
-/// So many faults at a time.
+/// The maximum number of concurrent faults.
 const AT_ONCE: usize = 2;
 
-/// In ms: the slowest disk.
+/// The maximum sync latency of a slow disk, in ms.
 pub(crate) const SLOW_MAX: u64 = 1500;
-/// In ms: the longest time after that votes that somebody was given are lost.
+/// The maximum delay before the power loss that discards granted votes, in ms.
 pub(crate) const VOTED_MAX: u64 = 2500;
 
-/// From whom nothing gets to whom.
+/// A one-way network partition, from the first host to the second.
 pub(crate) type Cut = (HostId, HostId);
 
-/// A fault that lasts.
+/// A fault that is in progress.
 pub(crate) struct Active {
     pub(crate) kind: Kind,
     pub(crate) until: u64,
-    /// Hosts that are down, paused or slow for it.
+    /// The hosts that the fault has stopped, paused or slowed.
     pub(crate) hosts: Vec<HostId>,
     cuts: Vec<Cut>,
     pub(crate) aim: Option<Aim>,
     next: Option<(u64, Next)>,
 }
 
-/// The second part of a fault, when it has gone on for a while.
+/// The second stage of a fault, which starts after a delay.
 pub(crate) enum Next {
-    /// Its cuts begin.
+    /// The fault's partitions take effect.
     Cut,
-    /// The leader of a group on this host hands over.
+    /// The leader of this group on this host transfers its leadership.
     HandOver(HostId, u32),
 }
 
-/// A fault that has begun.
+/// A fault that has just started.
 #[derive(Default)]
 pub(crate) struct Begun {
-    /// Hosts that are down, paused or slow for it.
+    /// The hosts that the fault has stopped, paused or slowed.
     pub(crate) hosts: Vec<HostId>,
     pub(crate) cuts: Vec<Cut>,
-    /// In ms, if its kind decides that.
+    /// The duration in ms, if the fault kind determines it.
     pub(crate) lasts: Option<u64>,
-    /// Pairs that don't reach each other, also for a while after that.
+    /// The partitions that outlast the fault for a while.
     pub(crate) apart: Vec<Cut>,
     pub(crate) aim: Option<Aim>,
-    /// In so many ms.
+    /// The second stage and its delay in ms.
     pub(crate) next: Option<(u64, Next)>,
 }
 
@@ -92,7 +93,7 @@ impl Nemesis {
         }
     }
 
-    /// To be called once a step.
+    /// Starts, advances and ends faults. Must be called once per step.
     pub(crate) fn act(&mut self, world: &mut World) {
         self.take_aim(world);
         self.go_on(world);
@@ -141,7 +142,7 @@ impl Nemesis {
         }
     }
 
-    /// Goes on with faults that have got to their next part.
+    /// Starts the second stage of each fault for which it is due.
     fn go_on(&mut self, world: &World) {
         for fault in &mut self.active {
             let is_due = |next: &mut (u64, Next)| next.0 <= world.now;
@@ -156,14 +157,14 @@ impl Nemesis {
         }
     }
 
-    /// All faults end.
+    /// Ends all faults.
     pub(crate) fn heal(&mut self, world: &mut World) {
         for fault in std::mem::take(&mut self.active) {
             end(world, &fault, &mut self.random);
         }
     }
 
-    /// A host that has no fault yet.
+    /// Picks a running host that has no active fault.
     pub(crate) fn host(&mut self, world: &World, among: std::ops::Range<HostId>) -> Option<HostId> {
         let busy: BTreeSet<HostId> = self.active.iter().flat_map(|f| f.hosts.clone()).collect();
         let free: Vec<HostId> = among
@@ -172,7 +173,7 @@ impl Nemesis {
         self.random.choice(&free).copied()
     }
 
-    /// `None`: it can't be now.
+    /// Starts a fault. Returns `None` if it is not possible in the current state.
     fn begin(&mut self, kind: Kind, world: &mut World) -> Option<Begun> {
         let will_rot = self.active.iter().any(|fault| fault.kind == Kind::Rot);
         match kind {
@@ -188,7 +189,7 @@ impl Nemesis {
         }
     }
 
-    /// The same of those that any host may have.
+    /// Starts a fault that can hit any host.
     fn strike(&mut self, kind: Kind, world: &mut World) -> Option<Begun> {
         let (nodes, fronts) = (world.nodes(), world.fronts());
         let all = 0..world.hosts.len();
@@ -250,7 +251,7 @@ impl Nemesis {
             | Kind::Deposed
             | Kind::NoMajority
             | Kind::Split
-            | Kind::LateNews => unreachable!("it needs somebody in particular"),
+            | Kind::LateNews => unreachable!("targeted faults are started by `begin`"),
         }
         world.wire.cut_all(&cuts);
         Some(Begun {
@@ -282,7 +283,7 @@ fn end(world: &mut World, fault: &Active, random: &mut fastrand::Rng) {
     let heal = |(from, to): &Cut| world.wire.heal(*from, *to);
     fault.cuts.iter().for_each(heal);
     if fault.kind == Kind::Rot {
-        // The other one is behind.
+        // The second host is the lagging one.
         rot(world, fault.hosts[0], random);
     }
     for host in fault.hosts.iter().copied() {
@@ -294,7 +295,7 @@ fn end(world: &mut World, fault: &Active, random: &mut fastrand::Rng) {
             | Kind::Blackout
             | Kind::Wipe
             | Kind::Rot => {
-                // It may have been another fault's too.
+                // Another fault may have restarted the host already.
                 if !is_up {
                     world.hosts[host].boot();
                 }
@@ -303,14 +304,14 @@ fn end(world: &mut World, fault: &Active, random: &mut fastrand::Rng) {
             Kind::SlowDisk => world.hosts[host].sync_max = world.plan.sync_max,
             Kind::NoMajority => {
                 world.hosts[host].sync_max = world.plan.sync_max;
-                // What was sent to it meanwhile would arrive now, and end what stands half done.
+                // Without a restart, the delayed messages would arrive now and complete the half-finished transactions.
                 if is_up && random.bool() {
                     world.hosts[host].restart(false, u64::MAX);
                 }
             }
             Kind::FullDisk => world.hosts[host].engine.set_space(SpaceState::Ok),
             Kind::FailedSync => {
-                // Nobody knows what the disk has of what the failed sync was for.
+                // After a failed sync, any part of the unsynced data may be on disk.
                 let keep = random.u64(0..=world.hosts[host].engine.unsynced_batches());
                 if is_up {
                     world.hosts[host].restart(false, keep);
@@ -372,7 +373,7 @@ fn fail_sync(world: &World, host: HostId) {
 
 fn lose_power(world: &mut World, host: HostId, random: &mut fastrand::Rng) {
     let unsynced = world.hosts[host].engine.unsynced_batches();
-    // The disk may have kept some of it all the same.
+    // Some unsynced data may survive anyway.
     let keep = match random.bool() {
         true => 0,
         false => random.u64(0..=unsynced),
@@ -380,14 +381,14 @@ fn lose_power(world: &mut World, host: HostId, random: &mut fastrand::Rng) {
     world.hosts[host].crash(true, keep);
 }
 
-/// One disk of a cluster may be damaged, and not before half of the time is over: its node may be gone for good, and the
-/// others shall have something to do.
+/// Whether a disk may be damaged. A run damages at most one disk, and only in its second half, because the node may be
+/// lost permanently and the cluster still needs to be exercised.
 fn may_damage(world: &World) -> bool {
     let is_damaged = world.hosts.iter().any(|host| host.damage().is_some());
     !is_damaged && 2 * world.now > world.plan.length
 }
 
-/// A machine loses power, and some of what its disk has rots.
+/// Cuts a machine's power and corrupts some data on its disk.
 fn rot(world: &mut World, host: HostId, random: &mut fastrand::Rng) {
     if world.hosts[host].is_up() {
         lose_power(world, host, random);
@@ -401,7 +402,8 @@ fn rot(world: &mut World, host: HostId, random: &mut fastrand::Rng) {
     }
 }
 
-/// The groups that a node leads, or only one of them, go to another replica each: with care, as for an operator, or at any cost.
+/// Transfers the leadership of all groups that a node leads, or of `only` that group. The transfer is either graceful,
+/// as for an operator, or forced.
 fn hand_over(world: &World, host: HostId, (to, is_careful): (usize, bool), only: Option<u32>) {
     let Some(alive) = world.hosts[host].alive() else {
         return;
@@ -424,7 +426,7 @@ fn hand_over(world: &World, host: HostId, (to, is_careful): (usize, bool), only:
             let others = record.map_or(&[][..], |record| &record.replicas);
             let other = others.get(to % others.len().max(1));
             let other = other.filter(|other| other.id.0 != replica);
-            // It may come to nothing; that is its own matter.
+            // A failed transfer is acceptable.
             match other.filter(|_| here.leadership().here) {
                 Some(other) if is_careful => transfer(&here, other.id.0, &nodes).await,
                 Some(other) => drop(here.hand_over(other.id.0).await),
@@ -434,7 +436,8 @@ fn hand_over(world: &World, host: HostId, (to, is_careful): (usize, bool), only:
     });
 }
 
-/// Hands a lead over with care: only to who has all, so that the group doesn't wait for an election.
+/// Transfers leadership gracefully, and asserts that the target had the full log, so that the group need not wait for
+/// an election.
 async fn transfer(group: &caucus_raft::Group, to: u64, nodes: &[Arc<Host>]) {
     let last = group.progress().last;
     let handed = group.transfer_lead(to, VOTES_WITHIN).await;
@@ -446,11 +449,11 @@ async fn transfer(group: &caucus_raft::Group, to: u64, nodes: &[Arc<Host>]) {
     let id = group.id();
     assert!(
         has >= last,
-        "group {id}: replica {to} was to lead, and had {has} of {last} entries"
+        "group {id}: leadership was transferred to replica {to}, which had only {has} of {last} entries"
     );
 }
 
-/// An operator moves a replica, drains a node, or takes one back.
+/// Simulates an operator who moves a replica, drains a node or cancels a drain.
 fn operate(world: &World, host: HostId, mut random: fastrand::Rng) {
     let Some(alive) = world.hosts[host].alive() else {
         return;
@@ -483,12 +486,12 @@ fn operate(world: &World, host: HostId, mut random: fastrand::Rng) {
                 })
             }
         };
-        // Many are refused; who asked isn't told of all that is done.
+        // Many of these operations are rejected, and the response does not cover their completion, so it is ignored.
         drop(alive.router.operate(operation, deadline()).await);
     });
 }
 
-/// An operator gives vnodes to another group, adds one, lets one have none, or applies a plan.
+/// Simulates an operator who moves vnodes, adds or empties a group, or applies a plan.
 fn move_vnodes(world: &World, host: HostId, mut random: fastrand::Rng) {
     let Some(alive) = world.hosts[host].alive() else {
         return;
@@ -519,7 +522,7 @@ fn move_vnodes(world: &World, host: HostId, mut random: fastrand::Rng) {
                     vnodes: some.to_vec(),
                 });
                 Operation::Plan(Plan {
-                    // Now and then it is a stale one.
+                    // The epoch is occasionally stale.
                     epoch: map.epoch().0 - random.u64(0..4) / 3,
                     moves: moves.collect(),
                 })
@@ -529,12 +532,12 @@ fn move_vnodes(world: &World, host: HostId, mut random: fastrand::Rng) {
                 to: to.id.0,
             }),
         };
-        // Many are refused; who asked isn't told of all that is done.
+        // Many of these operations are rejected, and the response does not cover their completion, so it is ignored.
         drop(alive.router.operate(operation, deadline()).await);
     });
 }
 
-/// Vnodes of a group, at most so many.
+/// Returns up to `most` random vnodes of a group.
 fn some_of(map: &ClusterMap, group: &Group, random: &mut fastrand::Rng, most: usize) -> Vec<u32> {
     let vnodes = map.ring().iter();
     let owned = vnodes.filter(|vnode| map.owner(*vnode) == group.id);
@@ -552,7 +555,7 @@ fn change_node(node: u32, change: Change) -> Operation {
     })
 }
 
-/// The past is forgotten up to a little before the newest revision.
+/// Compacts history up to `kept` revisions before the latest one.
 fn compact(world: &World, host: HostId, kept: u64) {
     let Some(alive) = world.hosts[host].alive() else {
         return;
@@ -560,7 +563,7 @@ fn compact(world: &World, host: HostId, kept: u64) {
     world.hosts[host].spawn(async move {
         let upto = alive.router.highest().0.saturating_sub(kept);
         if upto > 0 {
-            // Refused, where another one went further.
+            // The request is rejected if another compaction has gone further.
             drop(alive.router.compact(Revision(upto), deadline()).await);
         }
     });

@@ -1,5 +1,5 @@
-//! Plain requests, as most are: reads of single keys, which are linearizable key by key, writes of single keys, and
-//! listings of all keys at one revision, some of them by any replicas.
+//! The plain workload, which resembles most real traffic: single-key reads (linearizable per key), single-key writes,
+//! and listings of all keys at one revision, some of them served by any replica.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +19,10 @@ use crate::clients::{read_value, register, register_text, shown};
 use crate::scene::{Scene, deadline, place, put};
 
 const PREFIX: &str = "/p/";
-/// More than there are keys.
+/// A page limit that exceeds the number of keys.
 const LIMIT: usize = 10_000;
 
-/// `reads`: and does nothing else.
+/// Runs the plain workload. If `reads` is set, the client only reads single keys.
 pub(crate) async fn play(scene: Arc<Scene>, router: Router, number: u64, reads: bool) {
     let seed = scene.plan.seed.rotate_left(41) ^ number;
     let mut random = fastrand::Rng::with_seed(seed);
@@ -43,7 +43,7 @@ pub(crate) async fn play(scene: Arc<Scene>, router: Router, number: u64, reads: 
     }
 }
 
-/// Its revision isn't one as of which it was read, but one that it isn't older than.
+/// Reads one key. The response has a lower bound on its revision rather than an exact revision.
 async fn get(scene: &Scene, router: &Router, key: &str) {
     let by = Process::Client(scene.recorder.process());
     let step = |value| json!([["r", key, value]]);
@@ -90,7 +90,7 @@ async fn write(scene: &Scene, router: &Router, key: &str, removes: bool) {
         ..Write::default()
     };
     let (kind, rev, at, error) = match router.write(write, None, deadline()).await {
-        // What isn't there can't be removed.
+        // Deleting a missing key has no effect, so it is recorded as a failure.
         Ok(written) if written.outcome.kind() == OutcomeKind::Absent => {
             (Type::Fail, None, None, None)
         }
@@ -115,7 +115,8 @@ async fn write(scene: &Scene, router: &Router, key: &str, removes: bool) {
     });
 }
 
-/// At the revision that was granted last when it begins; or without a majority, not below what was `seen` so before.
+/// Lists all keys at the latest granted revision. If `seen` is given, the listing needs no quorum, but must not be
+/// older than the previous such listing.
 async fn list(scene: &Scene, router: &Router, seen: Option<&mut u64>) {
     let by = format!("lister-{}", scene.recorder.process());
     let near = seen.is_some();
@@ -126,7 +127,10 @@ async fn list(scene: &Scene, router: &Router, seen: Option<&mut u64>) {
         return;
     };
     if let Some(seen) = seen {
-        assert!(revision >= *seen, "as of {revision}, after {seen}");
+        assert!(
+            revision >= *seen,
+            "a listing at revision {revision} followed one at revision {seen}"
+        );
         *seen = revision;
     }
     let value = json!({"prefix": PREFIX, "near": near, "items": items});
@@ -161,6 +165,6 @@ async fn listed(router: &Router, near: bool) -> Result<(Vec<Value>, u64), caucus
         ..Listing::default()
     };
     let page = router.list(&listing, Revision(0), deadline).await?;
-    assert!(page.next.is_none(), "they fit a page");
+    assert!(page.next.is_none(), "all keys must fit in one page");
     Ok((page.items.iter().map(shown).collect(), revision.0))
 }

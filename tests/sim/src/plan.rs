@@ -1,85 +1,85 @@
-//! The meaning of a seed: how big the cluster is, how fast its parts are, and what goes wrong.
+//! The plan that a seed determines: the cluster's size, its timing and its faults.
 
 use crate::wire::Weather;
 
-/// For what is drawn apart: see [`Plan::with_more`].
+/// The salt of the separate random stream for [`Plan::with_more`].
 const MORE: u64 = 3_122_047;
-/// The same for [`Plan::with_moves`].
+/// The salt for [`Plan::with_moves`].
 const MOVES: u64 = 7_340_033;
-/// The same for [`Kind::SetRule`], which seeds have from here on.
+/// The salt for [`Kind::SetRule`], which only seeds from `RULES_FROM` onward can draw.
 const RULES: u64 = 10_485_767;
 const RULES_FROM: u64 = 1_797_811_200_000;
-/// And for [`Kind::BackUp`].
+/// The salt for [`Kind::BackUp`].
 const SAVES: u64 = 13_631_477;
 const SAVES_FROM: u64 = 1_797_984_000_000;
-/// And for [`Kind::Split`].
+/// The salt for [`Kind::Split`].
 const SPLITS: u64 = 16_777_259;
 const SPLITS_FROM: u64 = 1_798_200_000_000;
 
-/// Kinds of faults; a run has some of them.
+/// The kinds of faults. Each run uses a subset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
-    /// A process dies; what it wrote stays.
+    /// A process is killed, and its written data survives.
     Kill,
-    /// A machine loses power: what isn't synced is lost, from some batch on.
+    /// A machine loses power, and a suffix of its unsynced batches is lost.
     PowerLoss,
     /// All nodes lose power at once.
     Blackout,
-    /// A process stands still, and its clock jumps when it goes on.
+    /// A process is paused, and its clock jumps when it resumes.
     Pause,
-    /// Nothing gets from one node to another; the other way it does.
+    /// A one-way partition separates two hosts.
     CutOneWay,
-    /// Two nodes don't reach each other.
+    /// A two-way partition separates two hosts.
     CutPair,
-    /// A node reaches nobody.
+    /// A node is isolated.
     Isolate,
     /// The network is slow and loses packets.
     Storm,
-    /// Streams between two hosts break.
+    /// The connections between two hosts are reset.
     Reset,
     /// A disk is slow.
     SlowDisk,
     /// A disk is full.
     FullDisk,
-    /// A sync fails: the node has to be started again.
+    /// A sync fails, and the node must be restarted.
     FailedSync,
-    /// A clock on the wall jumps.
+    /// A wall clock jumps.
     WallJump,
-    /// Groups get another leader.
+    /// Groups transfer their leadership.
     HandOver,
-    /// A router with its clients dies.
+    /// A router is killed together with its clients.
     RouterKill,
-    /// The past is forgotten.
+    /// History is compacted.
     Compact,
-    /// A machine gets an empty disk.
+    /// A machine's disk is replaced with an empty one.
     Wipe,
-    /// Bits on a disk rot.
+    /// Data on a disk is corrupted.
     Rot,
-    /// All begin anew; two don't reach each other, and whom both ask for its vote loses power.
+    /// All voters restart, two are partitioned from each other, and the one from which both request a vote loses power.
     LostVotes,
-    /// Disks are slow and a leader is gone; its successor loses power when it has just been elected.
+    /// Disks are slow and a leader is killed. Its successor loses power just after its election.
     YoungLeader,
-    /// A leader stands still or reaches no other node, for as long as it takes to have a successor. Clients reach it.
+    /// A leader is paused or partitioned from the other nodes until it has a successor. Clients stay connected to it.
     Deposed,
-    /// Disks are slow, and then two nodes reach nobody, for long.
+    /// Disks are slow, and then two nodes are isolated for a long time.
     NoMajority,
-    /// The messages of others to a leader take long, and it hands over: it hears late that it leads no
-    /// more.
+    /// Messages to a leader are delayed while it transfers its leadership, so it learns late that it is deposed.
     LateNews,
-    /// The oracle and another node reach each other and the clients, but not the other nodes, which have a majority.
+    /// The oracle and one other node are partitioned from the majority, but stay connected to each other and to the
+    /// clients.
     Split,
-    /// A replica goes to another node, and nodes are drained and taken back.
+    /// A replica moves to another node, or a node drain is started or cancelled.
     MoveReplica,
-    /// Vnodes go to another group, and groups come.
+    /// Vnodes move to another group, or groups are added or emptied.
     MoveVnodes,
-    /// Other routing rules are to come into force.
+    /// The routing rules are changed.
     SetRule,
-    /// What has changed is saved, and compared with what there was.
+    /// An incremental backup is taken and compared with the store.
     BackUp,
 }
 
 impl Kind {
-    /// Those that any run may have.
+    /// The faults that any run may have.
     pub(crate) const COMMON: [Kind; 16] = [
         Kind::Kill,
         Kind::PowerLoss,
@@ -99,7 +99,7 @@ impl Kind {
         Kind::Compact,
     ];
 
-    /// Those that most runs don't have.
+    /// The faults that most runs do not have.
     pub(crate) const RARE: [Kind; 7] = [
         Kind::Wipe,
         Kind::Rot,
@@ -121,7 +121,7 @@ impl Kind {
         ])
     }
 
-    /// Whether it is something that an operator asks for, and over at once.
+    /// Whether the fault is an operator request, which has no duration.
     pub(crate) fn is_asked_for(self) -> bool {
         let asked = [
             Kind::Compact,
@@ -133,12 +133,12 @@ impl Kind {
         asked.contains(&self)
     }
 
-    /// The kind of this name; else what there is.
+    /// Parses a fault name. The error lists the valid names.
     pub(crate) fn named(name: &str) -> Result<Kind, String> {
         let mut all = Kind::all();
         all.find(|kind| kind.name() == name).ok_or_else(|| {
             let names: Vec<&str> = Kind::all().map(Kind::name).collect();
-            format!("there are {}", names.join(", "))
+            format!("expected one of: {}", names.join(", "))
         })
     }
 
@@ -176,51 +176,51 @@ impl Kind {
     }
 }
 
-/// Everything that a seed decides beforehand. Times are in ms.
+/// All parameters that a seed determines before the run. Times are in ms.
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
     pub(crate) seed: u64,
     pub(crate) nodes: usize,
-    /// Of them the first so many hold the placement group.
+    /// The number of placement group voters, which run on the first nodes.
     pub(crate) voters: usize,
     pub(crate) groups: u32,
-    /// Hosts with a router and clients.
+    /// The number of fronts: hosts with a router and clients.
     pub(crate) fronts: usize,
-    /// Clients of a front.
+    /// The number of clients per front.
     pub(crate) clients: u64,
-    /// The time that a host runs at once; the shortest delay of the network.
+    /// The length of a step, which is also the minimum network delay.
     pub(crate) step: u64,
     pub(crate) weather: Weather,
     pub(crate) sync_max: u64,
-    /// Of each node's clock, in thousandths.
+    /// The clock rate of each node, in thousandths.
     pub(crate) rates: Vec<u64>,
-    /// A client's longest pause.
+    /// The maximum think time of a client.
     pub(crate) think_max: u64,
-    /// Directories of keys.
+    /// The number of key directories.
     pub(crate) directories: u64,
     pub(crate) log_bytes_max: u64,
     pub(crate) snapshot_chunk_bytes: usize,
     pub(crate) tail_bytes_max: usize,
-    /// Whether there are those who send plain requests.
+    /// Whether the run includes the plain workload.
     pub(crate) has_plain: bool,
-    /// Whether there are those who take a key for a lock, those who renew leases and do nothing else, and watchers who go
-    /// away for a while.
+    /// Whether the run includes clients that use a key as a lock, clients that only renew leases, and watchers that
+    /// disconnect for a while.
     pub(crate) has_odd: bool,
-    /// Whether the last front has only those who read and those who renew leases, so that its router hears of no new leader
-    /// from what others do.
+    /// Whether the last front runs only readers and lease renewers, so that no other traffic informs its router of a
+    /// new leader.
     pub(crate) has_quiet: bool,
-    /// The kinds of faults of this run.
+    /// The fault kinds of this run.
     pub(crate) kinds: Vec<Kind>,
-    /// A fault lasts at most so long.
+    /// The maximum duration of a fault.
     pub(crate) fault_max: u64,
-    /// And begins at most so long after another one.
+    /// The maximum interval between the starts of two faults.
     pub(crate) gap_max: u64,
-    /// Clients work, and faults happen, for so long.
+    /// The duration of the fault injection phase.
     pub(crate) length: u64,
 }
 
 impl Plan {
-    /// Of a seed; `length` in ms.
+    /// Derives the plan from a seed. `length` is in ms.
     pub(crate) fn new(seed: u64, length: u64) -> Plan {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut more = fastrand::Rng::with_seed(seed ^ MORE);
@@ -264,8 +264,8 @@ impl Plan {
         plan.with_more(&mut more)
     }
 
-    /// Faults that were added after the first seeds had failed: drawn apart, so that those are what
-    /// they were.
+    /// Adds rare faults and more workloads. They come from a separate random stream, so that regression seeds keep
+    /// their plans.
     fn with_more(mut self, random: &mut fastrand::Rng) -> Plan {
         if random.u8(0..3) == 0 {
             let kind = random.choice(&Kind::RARE);
@@ -288,7 +288,7 @@ impl Plan {
         self.large_enough().with_moves()
     }
 
-    /// Where there is a node for it, replicas move in most runs.
+    /// Adds vnode moves to most runs, and replica moves to most runs that have a spare node.
     fn with_moves(mut self) -> Plan {
         let draws = fastrand::Rng::with_seed(self.seed ^ MOVES).u8(0..4);
         if self.nodes > 3 && draws > 0 {
@@ -297,7 +297,7 @@ impl Plan {
         if draws < 3 {
             self.kinds.push(Kind::MoveVnodes);
         }
-        // Seeds from before are what they were.
+        // Earlier seeds keep their plans.
         let is_new = self.seed >= RULES_FROM;
         if is_new && fastrand::Rng::with_seed(self.seed ^ RULES).u8(0..3) == 0 {
             self.kinds.push(Kind::SetRule);
@@ -309,7 +309,7 @@ impl Plan {
         self
     }
 
-    /// The same with this kind of fault, if it has none of it.
+    /// Adds a fault kind if the plan does not have it yet.
     pub(crate) fn with(mut self, kind: Kind) -> Plan {
         if !self.kinds.contains(&kind) {
             self.kinds.push(kind);
@@ -319,21 +319,21 @@ impl Plan {
 
     fn large_enough(mut self) -> Plan {
         if self.kinds.contains(&Kind::Split) {
-            // Of fewer, two would be no minority.
+            // With fewer voters, two nodes would not be a minority.
             self.voters = 5;
             self.nodes = self.nodes.max(self.voters);
             self.rates.resize(self.nodes, 1000);
         }
         let needs_four = [Kind::NoMajority, Kind::MoveReplica];
         if self.kinds.iter().any(|kind| needs_four.contains(kind)) && self.nodes == 3 {
-            // Without two of three the placement group would have no majority either.
+            // Losing two of three nodes would also cost the placement group its quorum.
             self.nodes = 4;
             self.rates.push(1000);
         }
         self
     }
 
-    /// Faults that were added later still.
+    /// Adds further faults and variations to runs that have extra workloads.
     fn even_more(&mut self, random: &mut fastrand::Rng) {
         let is_plain = !self.kinds.iter().any(|kind| Kind::RARE.contains(kind));
         if is_plain && random.bool() {
@@ -341,22 +341,23 @@ impl Plan {
         }
         self.has_quiet = random.bool();
         self.fronts += usize::from(self.has_quiet);
-        // Whole milliseconds are enough for most; they cost as much again.
+        // Coarser steps suffice for most runs, and halve their cost.
         if self.step < 8 {
             self.step *= 2;
             self.weather.delay_min *= 2;
             self.weather.delay_max *= 2;
         }
         if random.u8(0..4) == 0 {
-            // In a calm cluster other things take long: a group that nobody asks, a lease that is renewed in time.
+            // A lightly loaded cluster exercises other long-lived states, such as an idle group or a lease that is
+            // always renewed in time.
             self.think_max *= 4;
             if self.think_max > 4_000 && self.length < 120_000 {
-                // Or so short a run would have too little to judge.
+                // Otherwise such a short run would have too few operations to check.
                 self.clients = self.clients.max(4);
             }
         }
         if random.u8(0..3) == 0 {
-            // Who was away has missed more than the others have kept.
+            // With tiny logs, a returning node has missed more entries than the others retain.
             self.log_bytes_max = 3 << 10;
             self.snapshot_chunk_bytes = 1 << 10;
             self.tail_bytes_max = 1 << 10;
@@ -364,7 +365,7 @@ impl Plan {
     }
 }
 
-/// Most clocks are good.
+/// Returns a random clock rate. Most clocks are accurate.
 fn rate(random: &mut fastrand::Rng) -> u64 {
     match random.u8(0..4) {
         0 => random.u64(950..=1050),
@@ -376,9 +377,9 @@ fn rate(random: &mut fastrand::Rng) -> u64 {
 mod tests {
     use super::*;
 
-    /// Those that `tests/tests/simulation.rs` runs again each time, as far as they are older than what is drawn apart.
+    /// Covers the regression seeds of `tests/tests/simulation.rs` that predate the separate random streams.
     #[test]
-    fn seeds_that_failed_are_what_they_were() {
+    fn regression_seeds_keep_their_plans() {
         let failed = [2, 10, 22, 37, 1795835108542, 1795835108631, 1795835108636];
         for seed in failed {
             let plan = Plan::new(seed, 1000);
@@ -391,10 +392,11 @@ mod tests {
         }
     }
 
-    /// The least that is promised of what is simulated.
+    /// Verifies the minimum coverage that the simulator promises.
     #[test]
-    fn plans_have_all_sizes_and_faults() {
-        // So many that a rare fault, which one run of twelve has, isn't below a twentieth by chance.
+    fn plans_cover_all_sizes_and_faults() {
+        // The sample is large enough that a rare fault, which one run in twelve has, does not fall below one in twenty
+        // by chance.
         let seeds = SPLITS_FROM..SPLITS_FROM + 4000;
         let plans: Vec<Plan> = seeds.map(|seed| Plan::new(seed, 1000)).collect();
         for nodes in 3..=7 {

@@ -1,4 +1,4 @@
-//! Routing rules that are to come into force while somebody uses the keys.
+//! Routing rule changes that race with clients using the affected keys.
 
 use caucus_api::placement::SetRoute;
 use caucus_api::placement::operate::Operation;
@@ -9,15 +9,15 @@ use crate::scene::deadline;
 use crate::wire::HostId;
 use crate::world::World;
 
-/// An operator gives a directory another rule, often one where there is no key yet. Clients of all fronts begin to use it at the same
-/// time: some know the new rules and some don't.
+/// Simulates an operator who changes the routing rule of a directory, often an empty one. Clients on all fronts start
+/// using the directory at the same time, some with the new rules and some with the old.
 pub(crate) fn set_rule(world: &World, host: HostId, mut random: fastrand::Rng) {
     let Some(alive) = world.hosts[host].alive() else {
         return;
     };
     let directory = match random.u8(0..4) {
         0 => random.u64(0..world.plan.directories),
-        // Nobody else has this number.
+        // The directory number is unique.
         _ => world.plan.directories + world.scene.recorder.value(),
     };
     let rule = match random.u8(0..8) {
@@ -38,7 +38,7 @@ pub(crate) fn set_rule(world: &World, host: HostId, mut random: fastrand::Rng) {
             segments: told.segments,
             version: None,
         });
-        // Many don't come into force; who asked isn't told here.
+        // Many rule changes never take effect, and the response does not say so, so it is ignored.
         drop(alive.router.operate(asked, deadline()).await);
     });
     for front in world.fronts() {

@@ -1,4 +1,4 @@
-//! One seed, from the first step to the verdict.
+//! Runs one seed, from the first step to the verdict.
 
 use std::panic;
 use std::path::PathBuf;
@@ -14,25 +14,25 @@ use crate::plan::{Kind, Plan};
 use crate::trace::Trace;
 use crate::world::World;
 
-/// A cluster must serve within this, in ms.
+/// The time within which a new cluster must serve requests, in ms.
 const START_LIMIT: u64 = 60_000;
 
-/// Panics anywhere in the process: tasks swallow it.
+/// The panics from anywhere in the process, which tasks would otherwise swallow.
 static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// The order for one run.
+/// The parameters of one run.
 pub(crate) struct Order {
     pub(crate) seed: u64,
-    /// Of the part with faults, in ms.
+    /// The duration of the fault injection phase, in ms.
     pub(crate) length: u64,
-    /// Faults that it has in any case.
+    /// The faults to include regardless of the seed.
     pub(crate) with: Vec<Kind>,
-    /// The bug that is planted.
+    /// The bug to plant.
     #[cfg(feature = "planted")]
     pub(crate) planted: Option<caucus_planted::Bug>,
-    /// Prints all that happens.
+    /// Whether to print the trace.
     pub(crate) traces: bool,
-    /// The directory in which the history of a run with a violation is kept.
+    /// The directory in which the history of a failed run is saved.
     pub(crate) keep: PathBuf,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct Report {
     pub(crate) is_ok: bool,
 }
 
-/// Runs a seed; in a thread of its own, so that all that a thread keeps begins anew.
+/// Runs a seed in a new thread, so that all thread-local state starts fresh.
 pub(crate) fn run(order: Order) -> Report {
     entropy::seed(order.seed);
     #[cfg(feature = "planted")]
@@ -78,7 +78,7 @@ fn simulate(order: &Order) -> Report {
     let mut world = World::new(plan, trace);
     let names: Vec<&str> = world.plan.kinds.iter().map(|kind| kind.name()).collect();
     let rates = world.plan.rates.iter().any(|rate| *rate != 1000);
-    // Checkers of time know of clocks that are off.
+    // The time-based checkers must know about clock drift.
     let clocks: &[&str] = if rates { &["clock-rate"] } else { &[] };
     let header = json!({
         "seed": order.seed, "faults": names, "nemesis": clocks, "least": {"all": 50, "after": 5, "placed": 5},
@@ -92,7 +92,7 @@ fn simulate(order: &Order) -> Report {
     }
     let answers = |world: &World| world.scene.recorder.count("txn", Type::Ok);
     if !world.wait(START_LIMIT, |world| answers(world) > 0) {
-        world.fail("the cluster doesn't begin");
+        world.fail("the cluster did not start serving");
     }
     let mut nemesis = Nemesis::new(order.seed);
     while world.now < world.plan.length && world.wrong.is_empty() {
@@ -102,7 +102,8 @@ fn simulate(order: &Order) -> Report {
     }
     nemesis.heal(&mut world);
     if rates {
-        // From the first step on, and for ever; for who counts answers after the last fault it ends here.
+        // Clock drift lasts for the whole run. It is recorded as ending here, so that the coverage checker can count
+        // the responses after the last fault.
         for step in ["begin", "end"] {
             let what = json!({"step": step});
             world
@@ -118,13 +119,13 @@ fn simulate(order: &Order) -> Report {
     verdict(world, order)
 }
 
-/// Looks for things that must never be.
+/// Fails the run if a process has exited unexpectedly or panicked.
 fn look(world: &mut World) {
     let ended: Vec<String> = world
         .hosts
         .iter()
         .enumerate()
-        .filter_map(|(host, process)| Some(format!("host {host} ended: {}", process.ended()?)))
+        .filter_map(|(host, process)| Some(format!("host {host} exited: {}", process.ended()?)))
         .collect();
     let mut panics = PANICS
         .lock()
@@ -142,7 +143,7 @@ fn verdict(mut world: World, order: &Order) -> Report {
         world.fail(violation.to_string());
     }
     for line in &history.lines {
-        let line = serde_json::to_string(line).expect("a line can be written");
+        let line = serde_json::to_string(line).expect("failed to serialize a history line");
         world.trace.say(line.len() as u64, line);
     }
     let is_ok = world.wrong.is_empty();

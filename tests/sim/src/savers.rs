@@ -1,4 +1,4 @@
-//! Backups: what they say of any moment is what the store was then.
+//! The backup workload: a restore to any revision must equal the store at that revision.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -20,19 +20,23 @@ use crate::scene::{Scene, deadline};
 
 type Keys = BTreeMap<Bytes, Record>;
 
-/// A full backup, and what has changed since.
+/// A full backup followed by incremental backups.
 #[derive(Default)]
 pub(crate) struct Saved {
     entries: Vec<Entry>,
-    /// The revisions that it can be restored as of.
+    /// The first restorable revision. `last` is the last one.
     first: u64,
     last: u64,
 }
 
-/// Saves what has changed since the last time, and looks at one moment between.
+/// Takes an incremental backup and verifies a restore to a random revision.
 pub(crate) async fn save(scene: Arc<Scene>, router: Router, mut random: fastrand::Rng) {
-    // Another front may be at it.
-    let before = scene.saved.lock().expect("no panic under this lock").take();
+    // Another front may be taking a backup concurrently.
+    let before = scene
+        .saved
+        .lock()
+        .expect("the mutex is not poisoned")
+        .take();
     let frontend = Frontend::new(router.clone(), Roster::without_users(), None);
     let Some(saved) = add(&frontend, before).await else {
         return;
@@ -42,16 +46,16 @@ pub(crate) async fn save(scene: Arc<Scene>, router: Router, mut random: fastrand
         let restored = restored(&saved, revision).await;
         assert!(
             restored == there,
-            "a backup is restored as of revision {revision} with {restored:?}, and there was {there:?}"
+            "a restore to revision {revision} produced {restored:?}, but the store had {there:?}"
         );
         let compared = json!({ "revision": revision, "keys": there.len() });
         let recorder = &scene.recorder;
         recorder.say(Type::Info, "harness", "restored", compared);
     }
-    *scene.saved.lock().expect("no panic under this lock") = Some(saved);
+    *scene.saved.lock().expect("the mutex is not poisoned") = Some(saved);
 }
 
-/// `None`: the cluster didn't give it.
+/// Extends the backup. Returns `None` if the cluster failed to provide the data.
 async fn add(frontend: &Frontend, before: Option<Saved>) -> Option<Saved> {
     let mut saved = before.unwrap_or_default();
     let wanted = Wanted {
@@ -60,7 +64,7 @@ async fn add(frontend: &Frontend, before: Option<Saved>) -> Option<Saved> {
     };
     let (revision, mut contents) = match frontend.contents(wanted.clone(), deadline()).await {
         Ok(contents) => contents,
-        // The past is forgotten: a new one begins.
+        // The history was compacted, so start a new full backup.
         Err(_) if wanted.after.is_some() => {
             saved = Saved::default();
             let contents = frontend.contents(Wanted::default(), deadline()).await;
@@ -72,7 +76,8 @@ async fn add(frontend: &Frontend, before: Option<Saved>) -> Option<Saved> {
     while let Some(some) = contents.next().await {
         arrived.extend_from_slice(&some);
     }
-    while let Some(entry) = backup::take(&mut arrived).expect("entries come whole") {
+    while let Some(entry) = backup::take(&mut arrived).expect("the backup entries are well formed")
+    {
         match entry.kind {
             Some(Kind::End(end)) => {
                 assert_eq!(end.revision, revision.0);
@@ -86,10 +91,10 @@ async fn add(frontend: &Frontend, before: Option<Saved>) -> Option<Saved> {
             _ => saved.entries.push(entry),
         }
     }
-    panic!("the contents have no end");
+    panic!("the backup stream has no end marker");
 }
 
-/// All keys as they were; `None`: that is forgotten, or nobody answers.
+/// Lists all keys at a revision. Returns `None` if the revision is compacted or the cluster is unavailable.
 async fn listed(router: &Router, revision: u64) -> Option<Keys> {
     let mut keys = Keys::new();
     let mut listing = Listing {
@@ -112,8 +117,8 @@ async fn restored(saved: &Saved, revision: u64) -> Keys {
     let target = Restoring::default();
     let entries = futures::stream::iter([Ok(saved.entries.clone())]);
     let done = caucus_backup::write((entries, revision), &Where::default(), &target).await;
-    done.expect("nothing can go wrong here");
-    target.0.into_inner().expect("no panic under this lock")
+    done.expect("an in-memory restore cannot fail");
+    target.0.into_inner().expect("the mutex is not poisoned")
 }
 
 #[derive(Default)]
@@ -121,15 +126,17 @@ struct Restoring(Mutex<Keys>);
 
 impl Target for Restoring {
     fn write(&self, entries: Bytes) -> BoxFuture<'_, Result<(), String>> {
-        let mut keys = self.0.lock().expect("no panic under this lock");
+        let mut keys = self.0.lock().expect("the mutex is not poisoned");
         let mut entries = BytesMut::from(entries);
-        while let Some(entry) = backup::take(&mut entries).expect("entries come whole") {
+        while let Some(entry) =
+            backup::take(&mut entries).expect("the backup entries are well formed")
+        {
             match entry.kind {
                 Some(Kind::Key(item)) => {
                     keys.insert(item.key, item.record.expect("a key has a record"));
                 }
                 Some(Kind::Deleted(deleted)) => _ = keys.remove(&deleted.key),
-                other => panic!("{other:?} is restored"),
+                other => panic!("unexpected entry in a restore: {other:?}"),
             }
         }
         async { Ok(()) }.boxed()

@@ -1,4 +1,4 @@
-//! Things that clients of all kinds share.
+//! The state and helpers that all workloads share.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
@@ -15,17 +15,17 @@ use crate::plan::Plan;
 use crate::savers::Saved;
 use crate::wire::Wire;
 
-/// A request is given up after this.
+/// The timeout of a client request.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 pub(crate) struct Scene {
     pub(crate) plan: Plan,
     pub(crate) recorder: Recorder,
-    /// The revision that watchers wait for in the end; 0 until then.
+    /// The final revision that watchers must reach, or 0 until it is known.
     pub(crate) until: AtomicU64,
-    /// Watchers that have got there.
+    /// The number of watchers that have reached the final revision.
     pub(crate) arrived: AtomicU64,
-    /// The backup so far, while nobody adds to it.
+    /// The backup so far. It is `None` while a client is extending it.
     pub(crate) saved: Mutex<Option<Saved>>,
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn put(value: impl ToString) -> Put {
     }
 }
 
-/// The place of an answer, as histories have it.
+/// Converts a response's log position to the history format.
 pub(crate) fn place(position: Option<shard::Position>) -> Option<Position> {
     position.map(|at| Position {
         group: at.group,
@@ -63,7 +63,7 @@ pub(crate) fn place(position: Option<shard::Position>) -> Option<Position> {
     })
 }
 
-/// Executes a transaction if its compares hold: how that ended, and at which revision.
+/// Executes a conditional transaction, and returns its outcome and revision.
 pub(crate) async fn apply(router: &Router, txn: TxnBuilder) -> (Type, u64) {
     match router.txn(txn.build(), None, deadline()).await {
         Ok(answer) if answer.done.path.first() == Some(&true) => (Type::Ok, answer.done.revision),

@@ -11,7 +11,7 @@ use crate::wire::{Cargo, UNDER_WAY_MAX, Wire};
 
 pub(crate) struct SimSocket {
     wire: Wire,
-    /// The pipes, by their names.
+    /// The id of the pipe to read from. `writes` is the pipe to write to.
     reads: u64,
     writes: u64,
     is_shut: bool,

@@ -1,5 +1,6 @@
-//! Takers: who creates a key has it, until he removes it or somebody takes it from him. Its revision is the token of the
-//! step that is guarded. Unlike with a lock of the product, it is the same key each time.
+//! A workload that uses a key as a lock. The client that creates the key holds it until that client or another one
+//! deletes it. The creation revision is the fencing token of a guarded write. Unlike the product's lock recipe, every
+//! acquisition uses the same key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::scene::{Scene, apply, deadline, put};
 
 const KEY: &str = "/taken/a";
 const GUARDED: &str = "/taken/guarded";
-/// In ms.
+/// The maximum pause of a holder before its guarded write, in ms.
 const SLOW_MAX: u64 = 5_000;
 
 pub(crate) async fn play(scene: Arc<Scene>, router: Router, number: u64) {
@@ -47,7 +48,7 @@ async fn turn(scene: &Scene, router: &Router, random: &mut fastrand::Rng) {
     say(kind, "lock", &token);
     if kind != Type::Ok {
         if random.u8(0..3) == 0 {
-            // Whoever has it is too slow. Whether that works makes no difference.
+            // Break the lock, as if its holder were too slow. The result does not matter.
             let remove = TxnBuilder::new().remove(&key).build();
             drop(router.txn(remove, None, deadline()).await);
         }

@@ -1,4 +1,4 @@
-//! All that happened, for comparing two runs and for looking at one.
+//! The event trace of a run, used to compare two runs or to debug one.
 
 use std::cell::Cell;
 use std::fmt::{self, Display};
@@ -11,16 +11,16 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 use crate::wire::HostId;
 
 thread_local! {
-    /// The simulated milliseconds, and the host whose turn it is.
+    /// The simulated time in ms, and the currently running host.
     static TURN: Cell<(u64, HostId)> = const { Cell::new((0, 0)) };
 }
 
-/// What is logged from now on is of this host and time.
+/// Sets the time and host for subsequent log lines.
 pub(crate) fn begin_turn(now: u64, host: HostId) {
     TURN.set((now, host));
 }
 
-/// Begins each line of the log like one of the trace, with the host.
+/// Prefixes each log line with the simulated time, as in the trace, and the host.
 pub(crate) struct LogTime;
 
 impl FormatTime for LogTime {
@@ -30,7 +30,7 @@ impl FormatTime for LogTime {
     }
 }
 
-/// Takes all that happens. A cheap clone.
+/// Hashes all events of a run. Cloning is cheap.
 #[derive(Clone)]
 pub(crate) struct Trace {
     inner: Arc<Mutex<Inner>>,
@@ -43,7 +43,7 @@ struct Inner {
 }
 
 impl Trace {
-    /// `prints`: every line goes to standard output too.
+    /// Creates a trace. If `prints` is set, every line is also written to standard output.
     pub(crate) fn new(prints: bool) -> Trace {
         Trace {
             inner: Arc::new(Mutex::new(Inner {
@@ -54,20 +54,20 @@ impl Trace {
         }
     }
 
-    /// Something that isn't a packet.
+    /// Records an event other than a packet.
     pub(crate) fn say(&self, now: u64, what: impl Display) {
         let line = format!("{now:>8} {what}\n");
-        let mut inner = self.inner.lock().expect("no panic under this lock");
+        let mut inner = self.inner.lock().expect("the mutex is not poisoned");
         inner.hash.update(line.as_bytes());
         if self.prints {
             print!("{line}");
         }
     }
 
-    /// A packet arrives.
+    /// Records the arrival of a packet.
     pub(crate) fn packet(&self, now: u64, from: HostId, to: HostId, data: &[u8]) {
         let content = xxh3_64(data);
-        let mut inner = self.inner.lock().expect("no panic under this lock");
+        let mut inner = self.inner.lock().expect("the mutex is not poisoned");
         inner.packets += 1;
         for number in [now, from as u64, to as u64, data.len() as u64, content] {
             inner.hash.update(&number.to_le_bytes());
@@ -77,9 +77,9 @@ impl Trace {
         }
     }
 
-    /// Of all that was taken, in its order; and how many packets there were.
+    /// Returns the hash of all events in order, and the number of packets.
     pub(crate) fn digest(&self) -> (u64, u64) {
-        let inner = self.inner.lock().expect("no panic under this lock");
+        let inner = self.inner.lock().expect("the mutex is not poisoned");
         (inner.hash.digest(), inner.packets)
     }
 }

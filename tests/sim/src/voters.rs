@@ -1,5 +1,5 @@
-//! Who comes to vote is there, and has something to vote by: looked at while replicas come and go. The first members of a group
-//! begin with nothing.
+//! Checks during membership changes that every new voter exists and has a non-empty log. The initial members of a group
+//! are exempt, because they start empty.
 
 use std::collections::BTreeMap;
 
@@ -7,22 +7,23 @@ use caucus_ring::GroupId;
 
 use crate::world::World;
 
-/// Between two looks, in ms.
+/// The sampling interval, in ms.
 const LOOK_EVERY: u64 = 500;
 
-/// See the module.
+/// The checker for newly promoted voters.
 #[derive(Debug, Default)]
 pub(crate) struct Voters {
     next: u64,
-    /// Of each group, those who voted when it was seen first.
+    /// The voters of each group when it was first observed.
     first: BTreeMap<u32, Vec<u64>>,
 }
 
-/// A leader as it shows itself: its term, and those who vote in its group, unless that is just changing.
+/// A leader's term and the voters of its group. The voters are `None` during a membership change.
 type Led = (u64, Option<Vec<u64>>);
 
 impl Voters {
-    /// Looks at all groups; what can't be. Where a node is down nobody can say what it has.
+    /// Samples all groups and returns a violation, if any. The check is skipped while a node is down, because its logs
+    /// cannot be inspected.
     pub(crate) fn look(&mut self, world: &World) -> Option<String> {
         if world.now < self.next {
             return None;
@@ -37,7 +38,7 @@ impl Voters {
             maps.extend(alive.router.map());
             for name in alive.replicas.stored() {
                 let Some(running) = alive.replicas.group(name.0, name.1) else {
-                    // It is just starting.
+                    // The replica is still starting.
                     last.insert(name, u64::MAX);
                     continue;
                 };
@@ -46,14 +47,14 @@ impl Voters {
                 if let Some(members) = running.members().filter(|_| leadership.here) {
                     let is_settled = !members.may_have(0);
                     let voters = is_settled.then(|| members.voters.into_iter().collect());
-                    // One that was paused may take itself for the leader still.
+                    // A replica that was paused may still believe that it leads.
                     let led = (leadership.term, voters);
                     let known = leaders.entry(running.id()).or_default();
                     *known = led.max(std::mem::take(known));
                 }
             }
         }
-        // The nodes forget a group that is gone, one after the other.
+        // Nodes delete a removed group at different times.
         leaders.retain(|group, _| !maps.iter().any(|map| map.is_gone(GroupId(*group))));
         leaders.into_iter().find_map(|(group, (_, voters))| {
             let voters = voters?;
@@ -64,7 +65,7 @@ impl Voters {
             };
             let voter = voters.iter().find(has_nothing)?;
             Some(format!(
-                "group {group}: replica {voter} votes and has nothing"
+                "group {group}: replica {voter} is a voter but has no log"
             ))
         })
     }

@@ -1,4 +1,4 @@
-//! Watchers, who come back whenever their watch ends or their router dies.
+//! The watch workload. A watcher reconnects whenever its watch ends or its router is killed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,22 +15,22 @@ use tokio::time::{sleep, timeout};
 use crate::clients::{is_list, read_value};
 use crate::scene::{Scene, deadline};
 
-/// A watch that says nothing for so long is opened again.
+/// The idle timeout after which a watch is reopened.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// A watcher that leaves is away for so long at most, in ms; the past may be forgotten meanwhile.
+/// The maximum time for which a watcher disconnects, in ms. History may be compacted in the meantime.
 const AWAY_MAX: u64 = 40_000;
 
-/// A watch over the lives of its router.
+/// The state of a watch, which survives restarts of its router.
 #[derive(Debug)]
 pub(crate) struct Watch {
     pub(crate) number: u64,
     pub(crate) prefix: &'static str,
-    /// The number of times that it began anew, because changes that it needed were compacted.
+    /// The number of times that the watch restarted because of compaction.
     begun: u64,
-    /// The first revision of this beginning.
+    /// The start revision since the last such restart.
     from: u64,
-    /// Up to where it has got.
+    /// The revision up to which the watch has received all events.
     through: u64,
 }
 
@@ -50,12 +50,12 @@ impl Watch {
     }
 }
 
-/// Writes down what is told, up to the revision that the scene says at last.
+/// Records the watch's events until it reaches the run's final revision.
 pub(crate) async fn play(scene: Arc<Scene>, router: Router, watch: Arc<std::sync::Mutex<Watch>>) {
     let mut leaving = Leaving::new(&scene, &watch);
     loop {
         let (prefix, through) = {
-            let watch = watch.lock().expect("no panic under this lock");
+            let watch = watch.lock().expect("the mutex is not poisoned");
             (watch.prefix, watch.through)
         };
         let until = scene.until.load(Ordering::Relaxed);
@@ -76,7 +76,7 @@ pub(crate) async fn play(scene: Arc<Scene>, router: Router, watch: Arc<std::sync
                 watches.reach(1, Revision(until));
             }
             while let Ok(message) = timeout(SILENCE_MAX, watches.next()).await {
-                let mut watch = watch.lock().expect("no panic under this lock");
+                let mut watch = watch.lock().expect("the mutex is not poisoned");
                 if !take(&scene, &mut watch, message.update) {
                     break;
                 }
@@ -97,7 +97,7 @@ pub(crate) async fn play(scene: Arc<Scene>, router: Router, watch: Arc<std::sync
     }
 }
 
-/// Whether a watcher goes away now and then, to come back where it was.
+/// Decides when a watcher disconnects, to resume from the same revision later.
 struct Leaving {
     random: Option<fastrand::Rng>,
     leaves: bool,
@@ -105,7 +105,7 @@ struct Leaving {
 
 impl Leaving {
     fn new(scene: &Scene, watch: &std::sync::Mutex<Watch>) -> Leaving {
-        let number = watch.lock().expect("no panic under this lock").number;
+        let number = watch.lock().expect("the mutex is not poisoned").number;
         let seed = scene.plan.seed.rotate_left(11) ^ number;
         let random = scene.plan.has_odd.then(|| fastrand::Rng::with_seed(seed));
         Leaving {
@@ -120,7 +120,7 @@ impl Leaving {
         self.leaves
     }
 
-    /// Until the watch is opened again.
+    /// Returns the delay before the watch is reopened.
     fn pause(&mut self) -> Duration {
         let leaves = std::mem::take(&mut self.leaves);
         let away = self.random.as_mut().filter(|_| leaves);
@@ -128,7 +128,7 @@ impl Leaving {
     }
 }
 
-/// Notes what a watch was told; `false`: it has ended.
+/// Records a watch update. Returns `false` if the watch has ended.
 fn take(scene: &Scene, watch: &mut Watch, told: WatchUpdate) -> bool {
     match told {
         WatchUpdate::Events { events, through } => {
@@ -151,7 +151,7 @@ fn take(scene: &Scene, watch: &mut Watch, told: WatchUpdate) -> bool {
     }
 }
 
-/// Lists are checked by those who read them.
+/// Converts an event to the history format. Lists are skipped, because their readers check them.
 fn shown(event: &Event) -> Option<Value> {
     let key = std::str::from_utf8(&event.key).expect("ours");
     let value = read_value(key, event.record.as_ref());

@@ -1,12 +1,13 @@
-//! The simulated network: streams that are slow, lose packets, are cut one way or both, and break.
+//! The simulated network, with delays, packet loss, one-way and two-way partitions, and connection resets.
 //!
-//! It behaves as TCP does: what was sent arrives in order or not at all. A lost packet only comes later; through a cut
-//! nothing comes until it has healed and is sent again, after a pause that has grown with the cut. Who is acknowledged
-//! nothing for long finds the stream broken, as nodes tell their systems to (`caucus_peer::TcpNet`). A process that dies
-//! has its streams reset; a machine that loses power says nothing, until it is up again and is asked.
+//! Streams behave like TCP: data arrives in order or not at all, and a lost packet is only delayed. Nothing crosses a
+//! partition until it heals and the data is retransmitted, after a backoff that grows with the partition's duration. A
+//! stream breaks if its data stays unacknowledged for too long, as nodes configure it in `caucus_peer::TcpNet`. A
+//! killed process has its streams reset. A machine that loses power sends nothing until it is back up and receives a
+//! packet.
 //!
-//! Hosts run one after the other, a step of simulated time each (`world.rs`). Nothing arrives sooner than a
-//! step after it was sent, so the order within a step doesn't matter.
+//! Hosts run in turns, each for one step of simulated time (`world.rs`). Delivery takes at least one step, so the order
+//! within a step does not matter.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -22,30 +23,30 @@ use tokio::time::Instant;
 use crate::socket::SimSocket;
 use crate::trace::Trace;
 
-/// A host's number.
+/// The index of a host.
 pub(crate) type HostId = usize;
 
-/// Bytes that may be under way in one direction of a stream.
+/// The maximum number of bytes in flight in one direction of a stream.
 pub(crate) const UNDER_WAY_MAX: usize = 1 << 20;
-/// A lost packet is sent again after this, in ms.
+/// The retransmission timeout of a lost packet, in ms.
 const RESEND_MS: u64 = 200;
-/// A stream is given up that has been acknowledged nothing for so long, in ms.
+/// The time after which a stream with unacknowledged data breaks, in ms.
 const SILENT_MAX_MS: u64 = 5000;
-/// An attempt to connect that wasn't answered is repeated after this, in ms.
+/// The retry interval of an unanswered connection attempt, in ms.
 const SYN_AGAIN_MS: u64 = 1000;
 
-/// Slowness and losses between two hosts.
+/// The latency and packet loss between hosts.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Weather {
-    /// In ms; at least a step.
+    /// The minimum delay, in ms. It is at least one step.
     pub(crate) delay_min: u64,
-    /// In ms.
+    /// The maximum delay, in ms.
     pub(crate) delay_max: u64,
-    /// Of a thousand packets so many have to be sent again.
+    /// The number of packets per thousand that need retransmission.
     pub(crate) loss: u64,
 }
 
-/// The cargo of a stream.
+/// A unit of transmission on a stream: data or the end of the stream.
 pub(crate) enum Cargo {
     Data(Bytes),
     End,
@@ -54,12 +55,12 @@ pub(crate) enum Cargo {
 type Connected = oneshot::Sender<io::Result<SimSocket>>;
 
 enum Event {
-    /// The next cargo of a pipe.
+    /// Delivers the next segment of a pipe.
     Cargo(u64),
     Reset(u64),
-    /// Gives up a pipe that has been stalled since then.
+    /// Times out a pipe if it is still stalled since the given time.
     GiveUp(u64, u64),
-    /// Nothing has come on a pipe for long.
+    /// Times out the reader of a pipe that has received nothing for too long.
     Silent(u64),
     Syn(HostId, HostId, Connected),
     Accepted(Connected, io::Result<SimSocket>),
@@ -69,7 +70,7 @@ enum Event {
 pub(crate) struct Pipe {
     from: HostId,
     to: HostId,
-    /// The other direction.
+    /// The id of the pipe in the other direction.
     twin: u64,
     pub(crate) inbox: VecDeque<Bytes>,
     pub(crate) is_ended: bool,
@@ -77,38 +78,38 @@ pub(crate) struct Pipe {
     pub(crate) reader: Option<Waker>,
     pub(crate) writer: Option<Waker>,
     pub(crate) under_way: usize,
-    /// In the order in which it was sent and arrives.
+    /// The in-flight segments, in order of sending and arrival.
     cargo: VecDeque<Cargo>,
-    /// The part of it that waits for a cut to heal, or a machine to be up.
+    /// The number of segments that wait for a partition to heal or a machine to power on.
     stalled: usize,
     stalled_since: u64,
-    /// The arrival of what was sent last.
+    /// The arrival time of the last segment sent.
     last_due: u64,
-    /// Nobody reads any more.
+    /// Whether the reading end is closed.
     is_deaf: bool,
-    /// The writer's process died: what it drops says nothing.
+    /// Whether the writer's process has died, in which case dropping its socket sends nothing.
     is_mute: bool,
 }
 
 #[derive(Default)]
 struct Machine {
-    /// Its process runs.
+    /// Whether the process is running.
     is_up: bool,
-    /// It has power.
+    /// Whether the machine has power.
     is_on: bool,
     listener: Option<mpsc::UnboundedSender<SimSocket>>,
 }
 
 pub(crate) struct Inner {
     now: u64,
-    /// The host that runs, and its own clock when its step began.
+    /// The running host's local clock at the start of its step.
     running: Option<Instant>,
     random: fastrand::Rng,
     agenda: BTreeMap<(u64, u64), Event>,
     events: u64,
     machines: Vec<Machine>,
     cuts: BTreeSet<(HostId, HostId)>,
-    /// Ways that take longer than others, by so many ms.
+    /// The extra delay of individual links, in ms.
     detours: BTreeMap<(HostId, HostId), u64>,
     weather: Weather,
     pub(crate) pipes: BTreeMap<u64, Pipe>,
@@ -116,7 +117,7 @@ pub(crate) struct Inner {
     trace: Trace,
 }
 
-/// The network of a simulation. A cheap clone.
+/// The network of a simulation. Cloning is cheap.
 #[derive(Clone)]
 pub(crate) struct Wire(Arc<Mutex<Inner>>);
 
@@ -139,15 +140,15 @@ impl Wire {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().expect("no panic under this lock")
+        self.0.lock().expect("the mutex is not poisoned")
     }
 
-    /// The world's time in ms, also in the middle of a host's step.
+    /// Returns the world's time in ms, including the elapsed part of the running host's step.
     pub(crate) fn now(&self) -> u64 {
         self.lock().local_now()
     }
 
-    /// The world's time from now on; what is due arrives.
+    /// Advances the world's time and delivers all events that are due.
     pub(crate) fn advance(&self, now: u64) {
         self.lock().now = now;
         loop {
@@ -165,28 +166,28 @@ impl Wire {
         }
     }
 
-    /// A host begins its step; called by that host.
+    /// Marks the start of a host's step. The host itself must call this.
     pub(crate) fn enter(&self) {
         self.lock().running = Some(Instant::now());
     }
 
-    /// ... and ends it.
+    /// Marks the end of a host's step.
     pub(crate) fn leave(&self) {
         self.lock().running = None;
     }
 
-    /// From now on nothing gets from the first host to the second, of each pair.
+    /// Blocks all traffic from the first host of each pair to the second.
     pub(crate) fn cut_all(&self, pairs: &[(HostId, HostId)]) {
         self.lock().cuts.extend(pairs);
     }
 
-    /// From now on everything from the first host to the second, of each pair, takes longer by so many ms.
+    /// Delays all traffic from the first host of each pair to the second by an extra `ms`.
     pub(crate) fn detour_all(&self, pairs: &[(HostId, HostId)], ms: u64) {
         let longer = pairs.iter().map(|pair| (*pair, ms));
         self.lock().detours.extend(longer);
     }
 
-    /// A way is as it was; what waited arrives.
+    /// Restores a link and retransmits its stalled segments.
     pub(crate) fn heal(&self, from: HostId, to: HostId) {
         let mut inner = self.lock();
         inner.detours.remove(&(from, to));
@@ -199,16 +200,16 @@ impl Wire {
         self.lock().weather = weather;
     }
 
-    /// A host's process runs from now on.
+    /// Marks a host's process as running.
     pub(crate) fn boot(&self, host: HostId) {
         let mut inner = self.lock();
         let machine = &mut inner.machines[host];
         (machine.is_up, machine.is_on) = (true, true);
-        // Who still sends to the process that was there is told so.
+        // Peers that still send to the previous process get a reset.
         inner.resend(|pipe| pipe.to == host);
     }
 
-    /// A host's process is gone; with its machine, nobody is told.
+    /// Marks a host's process as dead. If the machine loses power too, its peers get no reset.
     pub(crate) fn crash(&self, host: HostId, with_machine: bool) {
         let mut inner = self.lock();
         inner.machines[host] = Machine {
@@ -234,7 +235,7 @@ impl Wire {
         }
     }
 
-    /// Breaks every stream between two hosts.
+    /// Resets every stream between two hosts.
     pub(crate) fn reset(&self, one: HostId, other: HostId) {
         let mut inner = self.lock();
         let between = |pipe: &Pipe| {
@@ -252,7 +253,7 @@ impl Wire {
         }
     }
 
-    /// A host's side of the network.
+    /// Returns a host's network interface.
     pub(crate) fn net(&self, host: HostId) -> HostNet {
         HostNet {
             wire: self.clone(),
@@ -285,10 +286,10 @@ impl Inner {
         delay
     }
 
-    /// The arrival of something that is sent now on a pipe: not before what was sent earlier.
+    /// Returns the arrival time of a segment sent now, which is never before that of an earlier segment on the pipe.
     fn due(&mut self, name: u64) -> u64 {
         let at = self.local_now() + self.delay();
-        let pipe = self.pipes.get_mut(&name).expect("it is there");
+        let pipe = self.pipes.get_mut(&name).expect("the pipe exists");
         let detour = self.detours.get(&(pipe.from, pipe.to)).copied();
         pipe.last_due = pipe.last_due.max(at + detour.unwrap_or(0));
         pipe.last_due
@@ -310,13 +311,13 @@ impl Inner {
         self.plan(due, Event::Cargo(name));
     }
 
-    /// Sends again what waited on some pipes.
+    /// Retransmits the stalled segments of the matching pipes.
     fn resend(&mut self, whose: impl Fn(&Pipe) -> bool) {
         let now = self.now;
         let mut again = Vec::new();
         for (name, pipe) in &mut self.pipes {
             if whose(pipe) && pipe.stalled > 0 {
-                // The pauses between attempts double.
+                // This approximates exponential backoff between retransmissions.
                 let pause = self.random.u64(0..=now.saturating_sub(pipe.stalled_since));
                 pipe.last_due = pipe.last_due.max(now + pause);
                 again.extend(std::iter::repeat_n(
@@ -331,7 +332,7 @@ impl Inner {
         }
     }
 
-    /// Something happens; what is to be done about it outside of the lock.
+    /// Processes an event, and returns the actions to run after the lock is released.
     fn happen(&mut self, event: Event, wire: &Wire) -> Vec<After> {
         match event {
             Event::Cargo(name) => self.arrive(name),
@@ -382,8 +383,7 @@ impl Inner {
         woken.into_iter().flatten().map(After::Wake).collect()
     }
 
-    /// The writer of a pipe finds the stream broken, if nothing has arrived since then; the other side does so
-    /// later.
+    /// Breaks the stream for a pipe's writer if nothing has arrived since `since`. The other end times out later.
     fn give_up(&mut self, name: u64, since: u64) -> Vec<After> {
         let pipe = self.pipes.get_mut(&name);
         let Some(pipe) = pipe.filter(|pipe| pipe.stalled > 0 && pipe.stalled_since == since) else {
@@ -397,19 +397,19 @@ impl Inner {
         self.end(twin)
     }
 
-    /// A stream is broken for who reads this pipe, and so for who writes its twin.
+    /// Delivers a reset to the reader of this pipe, which is also the writer of its twin.
     fn break_off(&mut self, name: u64) -> Vec<After> {
         let Some(pipe) = self.pipes.get_mut(&name) else {
             return Vec::new();
         };
         if self.cuts.contains(&(pipe.from, pipe.to)) || !self.machines[pipe.to].is_on {
-            // It shows when they next talk.
+            // The reset is lost, and the peer notices at its next transmission.
             return Vec::new();
         }
         self.end(name)
     }
 
-    /// The reader of this pipe is told that the stream is broken.
+    /// Reports a broken stream to the reader of this pipe.
     fn end(&mut self, name: u64) -> Vec<After> {
         let Some(pipe) = self.pipes.get_mut(&name) else {
             return Vec::new();
@@ -458,7 +458,7 @@ impl Inner {
         vec![After::Take(listener, theirs)]
     }
 
-    /// One end of a stream is dropped.
+    /// Closes one end of a stream.
     pub(crate) fn hang_up(&mut self, reads: u64, writes: u64, is_shut: bool) {
         if let Some(pipe) = self.pipes.get_mut(&reads) {
             pipe.is_deaf = true;
@@ -473,7 +473,7 @@ impl Inner {
     }
 }
 
-/// Work outside of the lock: others take it when they are dropped.
+/// An action deferred until the lock is released, because dropping a socket takes the lock.
 enum After {
     Wake(Waker),
     Answer(Connected, io::Result<SimSocket>),
@@ -484,7 +484,7 @@ impl After {
     fn run(self) {
         match self {
             After::Wake(waker) => waker.wake(),
-            // Who asked may have given up, who listened may be gone: then the socket is closed.
+            // If the connecting side has given up or the listener is gone, the socket is closed.
             After::Answer(connected, socket) => drop(connected.send(socket)),
             After::Take(listener, socket) => drop(listener.send(socket)),
         }
@@ -513,14 +513,14 @@ impl Pipe {
     }
 }
 
-/// A host's side of the network.
+/// A host's network interface.
 #[derive(Clone)]
 pub(crate) struct HostNet {
     wire: Wire,
     host: HostId,
 }
 
-/// The peer address of a host.
+/// Returns the peer address of a host.
 pub(crate) fn address(host: HostId) -> String {
     format!("host-{host}:1")
 }

@@ -1,4 +1,4 @@
-//! The world of a seed: its hosts, their network, and time, which moves for all of them.
+//! The simulated world of a seed: its hosts, their network and their shared time.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -20,15 +20,15 @@ use crate::watchers::{self, Watch};
 use crate::wire::{HostId, Wire, address};
 use crate::{lessees, lockers, plain, takers};
 
-/// Clients of a front that send plain requests.
+/// The number of clients per front that run the plain workload.
 const PLAIN: u64 = 3;
-/// Clients of a quiet front that have a lease and trust it.
+/// The number of clients on a quiet front that only renew leases.
 const TRUSTING: u64 = 6;
 
 pub(crate) struct World {
     pub(crate) plan: Plan,
     pub(crate) wire: Wire,
-    /// The nodes, then the fronts.
+    /// The node hosts, followed by the fronts.
     pub(crate) hosts: Vec<Host>,
     pub(crate) scene: Arc<Scene>,
     pub(crate) trace: Trace,
@@ -37,9 +37,9 @@ pub(crate) struct World {
     pub(crate) watches: u64,
     pub(crate) leaders: Leaders,
     pub(crate) voters: Voters,
-    /// Things that can't be.
+    /// The violations found so far.
     pub(crate) wrong: Vec<String>,
-    /// The number of times that each fault happened.
+    /// The number of times that each fault was injected.
     pub(crate) faults: BTreeMap<&'static str, u64>,
 }
 
@@ -81,7 +81,7 @@ impl World {
         }
     }
 
-    /// Everybody runs for a step.
+    /// Runs every host for one step.
     pub(crate) fn step(&mut self) {
         self.now += self.plan.step;
         self.wire.advance(self.now);
@@ -102,7 +102,7 @@ impl World {
         }
     }
 
-    /// Goes on until something holds, or for so many ms; whether it holds.
+    /// Runs until the condition holds or `limit` ms have passed. Returns whether it holds.
     pub(crate) fn wait(&mut self, limit: u64, holds: impl Fn(&World) -> bool) -> bool {
         let end = self.now + limit;
         while !holds(self) {
@@ -114,24 +114,24 @@ impl World {
         true
     }
 
-    /// The hosts with the nodes.
+    /// Returns the hosts that run nodes.
     pub(crate) fn nodes(&self) -> std::ops::Range<HostId> {
         0..self.plan.nodes
     }
 
-    /// The hosts with routers and clients.
+    /// Returns the hosts that run routers and clients.
     pub(crate) fn fronts(&self) -> std::ops::Range<HostId> {
         self.plan.nodes..self.hosts.len()
     }
 
     pub(crate) fn fail(&mut self, why: impl Into<String>) {
         let why = why.into();
-        self.trace.say(self.now, format!("wrong: {why}"));
+        self.trace.say(self.now, format!("violation: {why}"));
         self.wrong.push(why);
     }
 }
 
-/// The programs in a host of clients.
+/// Returns the workloads of a front.
 fn front(scene: &Arc<Scene>, id: HostId, watches: [Watch; 2]) -> Program {
     let scene = scene.clone();
     let watches = watches.map(|watch| Arc::new(Mutex::new(watch)));
@@ -164,7 +164,7 @@ fn front(scene: &Arc<Scene>, id: HostId, watches: [Watch; 2]) -> Program {
     })
 }
 
-/// The program in a host whose router hears of new leaders only when it asks an old one.
+/// Returns the workloads of a quiet front, whose router learns of a new leader only by contacting the old one.
 fn quiet_front(scene: &Arc<Scene>, id: HostId) -> Program {
     let scene = scene.clone();
     Arc::new(move |router: &Router| {

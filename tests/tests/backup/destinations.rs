@@ -1,4 +1,4 @@
-//! Destinations that fail. Each S3 test has explicit credentials and an endpoint of its own on loopback.
+//! Failing backup destinations. Each S3 test uses explicit credentials and its own loopback endpoint.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
@@ -21,7 +21,7 @@ fn list_bucket(endpoint: &str, more: &[(&str, &str)]) -> Finished {
     finish(list.envs(more.iter().copied()))
 }
 
-/// Refuses one request as S3 does, and returns its head.
+/// Rejects one request as S3 does, and returns the request line and headers.
 fn refuse(listener: &TcpListener) -> String {
     listener.set_nonblocking(true).expect("a socket");
     let (mut stream, _) = wait_for("a request", LIMIT, || listener.accept().ok());
@@ -47,7 +47,7 @@ fn s3_errors_name_their_cause() {
     let head = thread::scope(|scope| {
         let server = scope.spawn(|| refuse(&listener));
         list_bucket(&endpoint, &[]).fails(1, &["s3://bucket/März", "Access Denied"]);
-        server.join().expect("no panic")
+        server.join().expect("the mock server panicked")
     });
     assert!(head.contains("Credential=id/"), "{head}");
     assert!(head.contains("prefix=M%C3%A4rz"), "{head}");
@@ -58,7 +58,7 @@ fn s3_errors_name_their_cause() {
     list_bucket(&endpoint, &no_roots).fails(2, &["No CA certificates"]);
 }
 
-/// Waits until the only node has failed a backup, and returns the logged cause.
+/// Waits until a backup fails on the only node, and returns the logged cause.
 fn failure(cluster: &Cluster) -> String {
     let line = wait_for("a backup to fail", LIMIT, || {
         let log = cluster.said(1);
@@ -73,11 +73,11 @@ fn failure(cluster: &Cluster) -> String {
 }
 
 #[test]
-fn no_backup_error_stops_or_blocks_a_node() {
+fn backup_errors_do_not_stop_or_block_a_node() {
     let dir = tempfile::tempdir().expect("a folder");
     let at = |name: &str| dir.path().join(name).display().to_string();
     let to = |name: &str| Options::nodes(1).set(&format!("backup.to={}", at(name)));
-    std::fs::write(at("file"), "").expect("it can be written");
+    std::fs::write(at("file"), "").expect("failed to write the file");
     assert!(failure(&Cluster::start(to("file/below"))).contains("Not a directory"));
 
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -98,7 +98,7 @@ fn no_backup_error_stops_or_blocks_a_node() {
     assert!(cause.contains("backup.key_file"), "{listed}");
     drop(cluster);
 
-    // Opening a FIFO blocks for ever, as a hung file server does.
+    // Opening a FIFO blocks forever, as a hung file server does.
     finish(Command::new("mkfifo").arg(at("hung"))).succeeds();
     let mut cluster = Cluster::start(with_key("hung"));
     wait_until("the node to start a backup", LIMIT, || {
@@ -109,9 +109,9 @@ fn no_backup_error_stops_or_blocks_a_node() {
 }
 
 #[test]
-fn a_folder_needs_no_hard_links() {
+fn folder_destination_works_without_hard_links() {
     if !Strace::is_here() {
-        return say_skipped("there is no strace");
+        return say_skipped("strace is not installed");
     }
     let cluster = Cluster::start(Options::nodes(1));
     let folder = cluster.dir().join("backups").display().to_string();
@@ -124,9 +124,9 @@ fn a_folder_needs_no_hard_links() {
 }
 
 #[test]
-fn mistaken_destinations_get_advice() {
+fn invalid_destination_errors_suggest_a_fix() {
     let dir = tempfile::tempdir().expect("a folder");
-    std::fs::write(dir.path().join("caucus.tar"), "").expect("it can be written");
+    std::fs::write(dir.path().join("caucus.tar"), "").expect("failed to write the file");
     let run = |words: &str| finish(command(words).current_dir(dir.path()));
     run("restore caucus.tar").fails(2, &["tar -xf"]);
     run("backup list s3:/bucket/x").fails(2, &["`://`"]);

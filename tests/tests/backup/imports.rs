@@ -8,7 +8,7 @@ use caucus_tests::{Cluster, Options};
 
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// Writes a snapshot of etcd with one user, in which `/key` has had values of these sizes.
+/// Writes an etcd snapshot with one user and a key `/key` whose successive values have these sizes.
 fn snapshot(file: &Path, sizes: &[usize]) -> String {
     let version = |(size, revision): (&usize, u64)| {
         // An `mvccpb.KeyValue`: field 1 is the key, field 5 the value with its length as a varint.
@@ -21,8 +21,8 @@ fn snapshot(file: &Path, sizes: &[usize]) -> String {
     let keys: Pairs = sizes.iter().zip(2..).map(version).collect();
     let users: Pairs = vec![(b"root".to_vec(), Vec::new())];
     let plan = Plan::new(vec![("authUsers", &users), ("key", &keys)]);
-    let mut out = std::fs::File::create(file).expect("it can be written");
-    plan.write(&mut out).expect("it can be written");
+    let mut out = std::fs::File::create(file).expect("failed to create the snapshot file");
+    plan.write(&mut out).expect("failed to write the snapshot");
     file.display().to_string()
 }
 
@@ -46,11 +46,12 @@ fn a_dry_run_fails_where_the_import_would() {
     import(&format!("--snapshot {}", dir.display())).fails(2, &["member/snap/db"]);
     for (format, start) in [("zip", &b"PK\x03\x04"[..]), ("gzip", b"\x1f\x8b\x08")] {
         let file = dir.join(format);
-        std::fs::write(&file, start).expect("it can be written");
+        std::fs::write(&file, start).expect("failed to write the file");
         import(&format!("--snapshot {}", file.display())).fails(2, &[format, "unpack"]);
     }
 
-    // The cluster itself serves as a running etcd. The value fits the HTTP API, but not one request of etcd's with its key.
+    // The cluster itself acts as the source etcd. The value fits the HTTP API's limit, but together with its key it
+    // exceeds etcd's request size limit.
     let value = vec![b'x'; caucus_api::limits::VALUE_BYTES_MAX];
     let put = format!("kv put /too/large - --endpoints {endpoints}");
     feed(&mut command(&put), &value).succeeds();

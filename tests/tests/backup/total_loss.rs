@@ -1,4 +1,4 @@
-//! The steps after a total loss: a new cluster starts with the configuration of the lost one.
+//! Disaster recovery: a new cluster starts with the configuration of the lost one.
 
 use std::path::Path;
 
@@ -23,7 +23,7 @@ fn a_new_cluster_restores_the_backups_of_the_lost_one() {
     ask(&format!("restore {folder}")).fails(2, &["contains no keys"]);
     ask("kv put /a 1").succeeds();
     let first = ask(&create).json()[0].take();
-    // This backup is the last one so far, and its time has milliseconds that the list does not show.
+    // This is the latest backup so far, and its timestamp has milliseconds that the list does not show.
     let by_time = format!("--to-time {} --to-prefix /b", text(&first, "time"));
     let planned = ask(&format!("restore {folder} {by_time} --dry-run -o json")).json();
     assert_eq!(planned["backup"], first["backup"]);
@@ -44,7 +44,7 @@ fn a_new_cluster_restores_the_backups_of_the_lost_one() {
         (&planned["keys"], &planned["backup"]),
         (&1.into(), &last["backup"])
     );
-    // The dry run has not skipped revisions.
+    // The dry run has not advanced the revision.
     let listed = new.client(1).get("/v1/kv?consistency=global").done();
     assert!(listed["revision"].as_u64() < Some(1_000_000), "{listed}");
     let restored = ask(&format!("restore {folder} -o json")).json();
@@ -90,10 +90,10 @@ fn reads_keys_in_utf16(cluster: &Cluster, dir: &Path) {
     let digits = "0123456789abcdef".repeat(4);
     let wide = format!("\u{feff}{digits}\r\n");
     let wide: Vec<u8> = wide.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    // White space is trimmed, so this file has the key that earlier releases derived from the UTF-16 file.
+    // Whitespace is trimmed, so this file yields the key that earlier releases derived from the UTF-16 file.
     let raw = [b" ", &wide[..]].concat();
     for (name, bytes) in [("utf8", digits.into_bytes()), ("utf16", wide), ("raw", raw)] {
-        std::fs::write(at(name), bytes).expect("it can be written");
+        std::fs::write(at(name), bytes).expect("failed to write the key file");
     }
     for (writer, reader) in [("utf16", "utf8"), ("raw", "utf16")] {
         let folder = at(&format!("{writer}-backups"));

@@ -1,4 +1,4 @@
-//! The configuration centre through the front door, by real processes.
+//! End-to-end tests of the configuration recipe over HTTP.
 
 mod requests;
 mod streams;
@@ -10,7 +10,7 @@ use caucus_tests::{Cluster, Options};
 use serde_json::{Value, json};
 
 #[test]
-fn configuration_has_versions() {
+fn configuration_is_versioned() {
     let cluster = Cluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     caucus_tests::parts!(
@@ -58,13 +58,13 @@ fn versions(client: &mut Client) {
     );
     outlive(client, target, &second["revision"]);
     text(client);
-    // The same request again publishes nothing more.
+    // A retry with the same idempotency key publishes no new version.
     let mut once = || client.send_as("once", ("PUT", target), &json!(7)).done();
     let (one, two) = (once(), once());
     assert_eq!((&one["version"], &one), (&json!(6), &two));
 }
 
-/// Versions outlive the store's own history, and the value.
+/// Versions survive both the compaction of the store's history and the deletion of the value.
 fn outlive(client: &mut Client, target: &str, revision: &Value) {
     let compacted = client.post("/v1/compact", &json!({ "revision": revision }));
     compacted.done();
@@ -84,7 +84,7 @@ fn outlive(client: &mut Client, target: &str, revision: &Value) {
     let deleted = client.delete(target).done();
     assert_eq!(deleted["version"], 4);
     assert_eq!(client.get(target).problem_code(), "key_not_found");
-    // A path goes on counting.
+    // Version numbers continue after a deletion.
     let again = client
         .put(&format!("{target}?if_version=0"), &json!(1))
         .done();
@@ -112,7 +112,7 @@ fn text(client: &mut Client) {
     for line in ["one\ntwo\n", "one\n2\n"] {
         let headers = [("content-type", "text/plain")];
         let put = client.request("PUT", text, &headers, line.as_bytes());
-        put.expect("an answer").done();
+        put.expect("the node responds").done();
     }
     let diff = client.get(&format!("{text}?diff=1..2")).done();
     assert!(
@@ -146,21 +146,21 @@ fn limits(client: &mut Client) {
     assert_eq!(gone.problem_code(), "version_gone");
     let never = client.get("/v1/config/few/a?version=7");
     assert_eq!(never.problem_code(), "no_version");
-    // What was replaced long ago goes with the next publication.
+    // The next publication removes the versions that were replaced too long ago.
     client
         .put(
             "/v1/config/few?policy",
             &json!({"versions_max": 100, "age_seconds_max": 0}),
         )
         .done();
-    wait_until("only what is young is kept", LIMIT, || {
+    wait_until("old versions to be removed", LIMIT, || {
         client.put("/v1/config/few/a", &json!(0)).done();
         let history = client.get("/v1/config/few/a?history").done();
         count(&history["versions"]) <= 3
     });
 }
 
-/// Over namespaces, and so over groups: at one revision, or not at all.
+/// A publication that spans namespaces, and therefore groups, is atomic and has one revision.
 fn all_at_once(client: &mut Client) {
     let paths: Vec<String> = (0..8).map(|n| format!("ns{n}/a")).collect();
     let set = |value: u32| {
@@ -176,7 +176,7 @@ fn all_at_once(client: &mut Client) {
         let found = client.get(&format!("/v1/config/{path}")).done();
         assert_fields(&found, &json!({"value": 1, "revision": first["revision"]}));
     }
-    // One of them isn't where it is expected: nothing is published.
+    // One version precondition fails, so nothing is published.
     let mut clash = set(2);
     clash["set"][7]["if_version"] = json!(9);
     let refused = client.post("/v1/config", &clash);
@@ -243,7 +243,7 @@ fn bad_input(client: &mut Client) {
     let headers = [("content-type", "text/plain")];
     let refused = client.request("PUT", "/v1/config/app/x", &headers, large.as_bytes());
     assert_eq!(
-        refused.expect("an answer").problem_code(),
+        refused.expect("the node responds").problem_code(),
         "value_too_large"
     );
     let empty = client.post("/v1/config", &json!({}));

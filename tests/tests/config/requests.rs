@@ -1,4 +1,4 @@
-//! The rules for requests: their names, their conditions, and that others don't get in their way.
+//! Request semantics: idempotency keys, preconditions and concurrent publishers.
 
 use std::thread::spawn;
 
@@ -10,7 +10,7 @@ fn with(client: &mut Client, method: &str, target: &str, header: (&str, &str)) -
     let headers = [header, ("content-type", "application/json")];
     client
         .request(method, target, &headers, b"1")
-        .expect("an answer")
+        .expect("the node responds")
 }
 
 pub(super) fn names_are_known_for_longer_than_their_versions(client: &mut Client) {
@@ -31,7 +31,7 @@ pub(super) fn names_are_known_for_longer_than_their_versions(client: &mut Client
     let other = json!({"set": [{"path": "kept2/b", "value": 1}]});
     let reused = client.send_as("both", publish, &other);
     assert_eq!(reused.problem_code(), "idempotency_key_reused");
-    // Names are those of a method and path.
+    // An idempotency key is scoped to a method and path.
     let put = ("PUT", "/v1/config/kept2/a");
     assert_eq!(client.send_as("both", put, &json!(5)).done()["version"], 5);
 }
@@ -71,7 +71,7 @@ pub(super) fn conditions(client: &mut Client) {
     assert_eq!(with(client, "HEAD", target, ("accept", "*/*")).status, 404);
 }
 
-/// To roll back to a version that removed the value removes it.
+/// A rollback to a version that deleted the value deletes the value.
 pub(super) fn back_to_nothing(client: &mut Client) {
     let target = "/v1/config/nothing/a";
     let versions = |client: &mut Client| {
@@ -90,7 +90,7 @@ pub(super) fn back_to_nothing(client: &mut Client) {
     assert_eq!(version["deleted"], json!(true));
 }
 
-/// Pages, layers and differences of values that don't fit into one page of the store.
+/// Tests pagination, layers and diffs with values that do not fit in one page of the store.
 pub(super) fn large_values(client: &mut Client) {
     let text = |seed: usize| {
         let line = |n: usize| format!("{:016x}\n", (n + seed).wrapping_mul(0x9e37_79b9_7f4a_7c15));
@@ -101,7 +101,7 @@ pub(super) fn large_values(client: &mut Client) {
         let target = format!("/v1/config/large,1/{n}");
         let body = text(n << 32);
         let put = client.request("PUT", &target, &headers, body.as_bytes());
-        put.expect("an answer").done();
+        put.expect("the node responds").done();
     }
     let merged = client.get("/v1/config?effective=large%2C1,app").done();
     let large = merged["entries"].as_array().expect("entries").iter();
@@ -119,7 +119,7 @@ pub(super) fn large_values(client: &mut Client) {
         let entries = page["entries"].as_array().expect("entries");
         assert!(
             entries.iter().all(|entry| entry["version"] == 1),
-            "each with its version"
+            "each entry has its version"
         );
         let listed = entries
             .iter()
@@ -128,20 +128,20 @@ pub(super) fn large_values(client: &mut Client) {
         if page["more"] == json!(false) {
             break;
         }
-        after = format!("&after={}", paths.last().expect("a page has a value"));
+        after = format!("&after={}", paths.last().expect("the page is not empty"));
     }
     assert_eq!(
         paths,
         (0..8).map(|n| format!("large,1/{n}")).collect::<Vec<_>>()
     );
-    // Not a line is the same.
+    // Every line differs.
     let put = client.request(
         "PUT",
         "/v1/config/large,1/0",
         &headers,
         text(1 << 48).as_bytes(),
     );
-    put.expect("an answer").done();
+    put.expect("the node responds").done();
     let diff = client.get("/v1/config/large,1/0?diff=1..2").done();
     let unified = diff["unified"].as_str().expect("a text");
     assert_eq!(
@@ -150,7 +150,7 @@ pub(super) fn large_values(client: &mut Client) {
     );
 }
 
-/// None of them gives up because of the others.
+/// No publisher fails because of contention.
 pub(super) fn many_publish_the_same(cluster: &Cluster) {
     let writers: Vec<_> = (0..40)
         .map(|n| {
@@ -172,7 +172,7 @@ pub(super) fn many_publish_the_same(cluster: &Cluster) {
     assert_eq!(versions, (1..=200).collect::<Vec<u64>>());
 }
 
-/// Values that are published at once over groups are never seen in part.
+/// A cross-group publication is never partially visible.
 pub(super) fn all_or_nothing_is_seen(cluster: &Cluster) {
     let set = |value: u32| {
         let path = |n: u32| json!({"path": format!("atomic{n}/{n}"), "value": value});
@@ -193,10 +193,13 @@ pub(super) fn all_or_nothing_is_seen(cluster: &Cluster) {
         let merged = reader.get(&target).done();
         let values = merged["entries"].as_array().expect("entries").iter();
         let values: Vec<&Value> = values.map(|entry| &entry["value"]).collect();
-        assert_eq!(values, [values[0]; 6], "all of one publication");
+        assert_eq!(
+            values, [values[0]; 6],
+            "all values come from one publication"
+        );
         seen.push(values[0].clone());
     }
-    writer.join().expect("the writer");
+    writer.join().expect("the writer panicked");
     let numbers: Vec<u64> = seen.iter().filter_map(Value::as_u64).collect();
-    assert!(numbers.is_sorted(), "never back: {numbers:?}");
+    assert!(numbers.is_sorted(), "values went backwards: {numbers:?}");
 }

@@ -1,4 +1,4 @@
-//! Watches of configuration.
+//! Configuration watches.
 
 use caucus_tests::http::Client;
 use caucus_tests::json::{assert_fields, count, fields};
@@ -9,7 +9,7 @@ use caucus_tests::{Cluster, Options};
 use serde_json::{Value, json};
 
 #[test]
-fn a_value_or_all_below_a_path() {
+fn watch_follows_a_value_or_a_subtree() {
     let cluster = Cluster::start(Options::nodes(3));
     let mut client = cluster.client(1);
     let mut put =
@@ -45,7 +45,7 @@ fn a_value_or_all_below_a_path() {
     resumes(&cluster, &published);
 }
 
-/// Removed values aren't part of the state; what is published together comes together.
+/// The initial state excludes deleted values. Values that are published together arrive in one message.
 fn below_a_path(cluster: &Cluster, client: &mut Client) -> Value {
     let mut below = Messages::open(&cluster.address(3), "/v1/config/app/?watch");
     let state = below.expect_next();
@@ -58,8 +58,8 @@ fn below_a_path(cluster: &Cluster, client: &mut Client) -> Value {
     published
 }
 
-/// A reader that comes back with an id misses nothing and gets nothing twice; if that is compacted, the
-/// state again.
+/// A reader that resumes with an event id receives every change exactly once. If that revision is compacted, the reader
+/// receives the full state again.
 fn resumes(cluster: &Cluster, last: &Value) {
     let mut client = cluster.client(1);
     let target = "/v1/config/app/?watch";
@@ -79,8 +79,8 @@ fn resumes(cluster: &Cluster, last: &Value) {
     }
     let body = json!({ "revision": revisions[2] });
     client.post("/v1/compact", &body).done();
-    // What is compacted is removed a little later, so that who is reading it gets to the end.
-    wait_until("it is gone", LIMIT, || {
+    // Compacted history is removed after a delay, so that reads in progress can finish.
+    wait_until("the compacted history to be removed", LIMIT, || {
         let told = Messages::open_after(&cluster.address(2), target, last).expect_next();
         assert!(
             told["event"] == "state" || told["revision"] == revisions[0],
@@ -88,20 +88,20 @@ fn resumes(cluster: &Cluster, last: &Value) {
         );
         told["event"] == "state"
     });
-    // An id of another store.
+    // An event id from a different cluster.
     let state = Messages::open_after(&cluster.address(2), target, Some(4_000_000_000_000_000))
         .expect_next();
     assert_eq!(state["event"], "state", "{state}");
     let headers = [("last-event-id", "x")];
     let refused = client
         .request("GET", target, &headers, b"")
-        .expect("an answer");
+        .expect("the node responds");
     assert_eq!(refused.problem_code(), "bad_query_value");
 }
 
-/// The state comes in messages of some values each.
+/// The initial state is split into messages of several values each.
 #[test]
-fn a_large_state_comes_in_parts() {
+fn large_initial_state_is_split_into_messages() {
     let cluster = Cluster::start(Options::nodes(1));
     let mut client = cluster.client(1);
     for batch in 0..40 {
@@ -127,14 +127,14 @@ fn a_large_state_comes_in_parts() {
     assert!(paths.is_sorted());
 }
 
-/// Publishers of one path don't get in each other's way but wait; a watch of the subtree sees all that they published,
-/// in order, also while nodes are killed.
+/// Concurrent publishers of one path wait for each other instead of failing. A watch of the subtree receives every
+/// publication in order, even while nodes are killed.
 #[test]
-fn publications_follow_each_other_while_nodes_are_killed() {
+fn publications_stay_ordered_while_nodes_are_killed() {
     let mut cluster = Cluster::start(Options::nodes(3));
     let mut stream = Messages::open(&cluster.address(3), "/v1/config/busy/?watch");
     assert_eq!(stream.expect_next()["entries"], json!([]));
-    // This one's node will be killed.
+    // This stream's node will be killed.
     let mut cut = Messages::open(&cluster.address(1), "/v1/config/busy/?watch");
     let last = cut.expect_next()["revision"].as_u64();
     let publishers: Vec<_> = (0..3)
@@ -144,7 +144,7 @@ fn publications_follow_each_other_while_nodes_are_killed() {
                 let mut published = Vec::new();
                 for turn in 0..20 {
                     let key = format!("{n}-{turn}");
-                    let version = wait_for("it is published", LIMIT, || {
+                    let version = wait_for("the publication to succeed", LIMIT, || {
                         let put = ("PUT", "/v1/config/busy/a");
                         let put = client.try_send_as(Some(&key), put, &json!(key));
                         let put = put.ok().filter(|put| put.status == 200)?;
@@ -158,9 +158,11 @@ fn publications_follow_each_other_while_nodes_are_killed() {
         .collect();
     for node in [1, 2] {
         cluster.kill(node);
-        wait_until("somebody publishes without it", LIMIT, || {
-            kv::get(&mut cluster.client(3), "/@config/busy/v/a").is_some()
-        });
+        wait_until(
+            "a publication to be readable with a node down",
+            LIMIT,
+            || kv::get(&mut cluster.client(3), "/@config/busy/v/a").is_some(),
+        );
         cluster.revive(node);
     }
     let mut published: Vec<(u64, String)> = publishers
@@ -172,7 +174,7 @@ fn publications_follow_each_other_while_nodes_are_killed() {
     assert_eq!(
         versions,
         (1..=60).collect::<Vec<u64>>(),
-        "one after the other, without a gap"
+        "versions are consecutive"
     );
     let (mut seen, last) = until_it_is_cut(&mut cut, last);
     let mut resumed = Messages::open_after(&cluster.address(2), "/v1/config/busy/?watch", last);
@@ -180,14 +182,14 @@ fn publications_follow_each_other_while_nodes_are_killed() {
         seen.push(resumed.expect_next()["changes"][0]["value"].clone());
     }
     let expected: Vec<Value> = published.iter().map(|(_, key)| json!(key)).collect();
-    assert_eq!(seen, expected, "nothing is missed and nothing comes twice");
+    assert_eq!(seen, expected, "each publication is delivered exactly once");
     for (_, key) in &published {
         let message = stream.expect_next();
         assert_eq!(message["changes"][0]["value"], json!(key), "{message}");
     }
 }
 
-/// The values that a stream tells until its node is gone, and the id of its last message.
+/// Returns the values that a stream delivers until its node is killed, and the id of its last message.
 fn until_it_is_cut(cut: &mut Messages, mut last: Option<u64>) -> (Vec<Value>, Option<u64>) {
     let mut seen = Vec::new();
     while let Ok(Some(message)) = cut.message() {

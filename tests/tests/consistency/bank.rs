@@ -1,4 +1,4 @@
-//! A bank: accounts in many groups, transfers between any two of them, and people who look at all.
+//! The bank workload: accounts in many groups, transfers between any two of them, and reads of all accounts.
 
 use caucus_history::bank::{balance, value};
 use caucus_history::history::Type;
@@ -21,7 +21,7 @@ fn accounts() -> impl Iterator<Item = String> {
     (0..ACCOUNTS).map(account)
 }
 
-/// Gives each account its money.
+/// Writes the initial balance of each account.
 pub(super) fn open(scene: &Scene) {
     let names: Vec<String> = accounts().collect();
     let total = ACCOUNTS * AT_FIRST;
@@ -29,7 +29,7 @@ pub(super) fn open(scene: &Scene) {
     scene.recorder.say(Type::Info, "harness", "bank", bank);
     let mut client = Client::new(scene, 0);
     let unique = scene.recorder.value();
-    wait_until("the bank to open", LIMIT, || {
+    wait_until("the accounts to be initialized", LIMIT, || {
         let write = |name| json!(["w", name, value(unique, AT_FIRST)]);
         client
             .run(Vec::new(), accounts().map(write).collect())
@@ -53,7 +53,7 @@ fn read(name: String) -> Value {
     json!(["r", name, null])
 }
 
-/// Looks at two accounts, and writes them if they are still as they were.
+/// Reads two accounts and writes them if they have not changed since.
 fn transfer(scene: &Scene, client: &mut Client<'_>, random: &mut Random) {
     let from = random.below(ACCOUNTS);
     let to = (from + 1 + random.below(ACCOUNTS - 1)) % ACCOUNTS;

@@ -1,4 +1,4 @@
-//! Causal pairs: the cause is acknowledged before the effect is written, in another group.
+//! The causal workload: a cause is acknowledged before its effect is written in another group.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -17,8 +17,8 @@ fn effect(pair: u64) -> String {
     format!("/p/effect{pair}/r")
 }
 
-/// The number of the pair in use. A write of unknown outcome may come later, over a newer one: after it there is
-/// another pair.
+/// Writes causes and effects. `pair` is the number of the current pair. A write with an unknown outcome may be applied
+/// late and overwrite a newer one, so the writer then moves to a new pair.
 pub(super) fn write(scene: &Scene, pair: &AtomicU64) {
     let mut client = Client::new(scene, 1);
     while !scene.recorder.is_over() {

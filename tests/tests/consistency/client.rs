@@ -1,4 +1,4 @@
-//! A client that writes down what it does, and what came of it.
+//! A client that records its operations and their outcomes.
 
 use caucus_history::history::Position;
 use caucus_history::record::{Answered, ClientLog, Ended, elements};
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::scene::Scene;
 
-/// A request with a name is sent again so often while its outcome isn't known.
+/// The maximum number of attempts for a request that has an idempotency key and an unknown outcome.
 const ATTEMPTS_MAX: usize = 4;
 
 pub(super) struct Client<'s> {
@@ -18,14 +18,14 @@ pub(super) struct Client<'s> {
     log: ClientLog,
 }
 
-/// An answer.
+/// The result of a completed transaction.
 pub(super) struct Done {
     pub(super) revision: Option<u64>,
-    /// The finding of each step that reads.
+    /// The value that each read step returned.
     pub(super) read: Vec<Value>,
 }
 
-/// A register's value, or a list's elements.
+/// Returns a register's value or a list's elements.
 pub(super) fn read_value(item: &Value) -> Value {
     match &item["value"] {
         Value::String(list) => elements(list),
@@ -43,19 +43,19 @@ impl<'s> Client<'s> {
         }
     }
 
-    /// The last value of a register that was read or written.
+    /// Returns the last value that this client read from or wrote to a register.
     pub(super) fn seen(&self, key: &str) -> Value {
         self.log.seen(key)
     }
 
-    /// A write that all watchers see; its revision, if it was answered.
+    /// Writes a key that all watchers see. Returns the revision if the write was acknowledged.
     pub(super) fn write_last(&mut self) -> Option<u64> {
         let value = self.scene.recorder.value();
         let done = self.run(Vec::new(), vec![json!(["w", "/p/0/r0", value])]);
         done.and_then(|done| done.revision)
     }
 
-    /// Does something, and writes down what came of it; what was answered, if it was.
+    /// Runs a transaction and records its outcome. Returns the result if a response arrived.
     pub(super) fn run(
         &mut self,
         compares: Vec<(String, Value)>,
@@ -83,7 +83,7 @@ impl<'s> Client<'s> {
         })
     }
 
-    /// Sends a transaction to one node after the other.
+    /// Sends a transaction, failing over to the next node on errors.
     pub(super) fn ask(
         &mut self,
         body: &Value,
@@ -99,8 +99,10 @@ impl<'s> Client<'s> {
                     let answer = answer.json();
                     return match answer["results_forgotten"] == json!(true) {
                         false => Ended::Answer((answer, at)),
-                        // It has happened; what it read isn't known any more.
-                        true => Ended::Unknown("what it read is forgotten".to_owned()),
+                        // The transaction was applied, but its read results have been evicted.
+                        true => {
+                            Ended::Unknown("the read results are no longer available".to_owned())
+                        }
                     };
                 }
                 Ok(answer) if answer.json()["outcome"] == "not_applied" => {
@@ -113,7 +115,7 @@ impl<'s> Client<'s> {
             }
             self.at += 1;
             pause();
-            // Without a name it isn't sent again; a read that wasn't answered is no matter.
+            // A request without an idempotency key is not retried. A read without a response is harmless.
             if name.is_none() {
                 break;
             }
@@ -122,7 +124,7 @@ impl<'s> Client<'s> {
     }
 }
 
-/// The findings of the steps of a transaction.
+/// Extracts the results of a transaction's steps.
 fn answered(mut steps: Vec<Value>, answer: &Value, at: Option<Position>) -> Answered {
     let held = answer["succeeded"].as_bool();
     let mut mods = Vec::new();
@@ -147,17 +149,17 @@ fn answered(mut steps: Vec<Value>, answer: &Value, at: Option<Position>) -> Answ
     }
 }
 
-/// Reads `group=1, epoch=2, term=3, index=4`.
+/// Parses `group=1, epoch=2, term=3, index=4`.
 fn position(text: &str) -> Position {
     let numbers = text.split(", ").map(|field| {
         let number = field
             .split_once('=')
             .and_then(|(_, number)| number.parse().ok());
-        number.unwrap_or_else(|| panic!("a position is {text:?}"))
+        number.unwrap_or_else(|| panic!("invalid position {text:?}"))
     });
     let numbers: Vec<u64> = numbers.collect();
     let [group, epoch, term, index] = numbers[..] else {
-        panic!("a position is {text:?}");
+        panic!("invalid position {text:?}");
     };
     Position {
         group: u32::try_from(group).expect("a group's number"),

@@ -1,4 +1,4 @@
-//! Counters: what was added is counted once, however often it was sent.
+//! The counter workload: each increment is counted once, however often it is retried.
 
 use caucus_history::history::Type;
 use caucus_history::record::Ended;
@@ -31,7 +31,7 @@ pub(super) fn play(scene: &Scene, number: u64) {
         scene
             .recorder
             .say(Type::Invoke, &by, "counter", begin.clone());
-        // Some have no name, and so an outcome that nobody knows when an answer is lost.
+        // Some increments have no idempotency key, so their outcome stays unknown if the response is lost.
         let adds = begin["add"] == 1;
         let name = (adds && !turn.is_multiple_of(4)).then_some(&by[..]);
         match client.ask(&json!({"then": [step]}), name) {

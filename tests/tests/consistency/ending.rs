@@ -1,5 +1,5 @@
-//! The end of a run, when everything has come to rest: all is well again, nothing is left of what went wrong, and all
-//! replicas are the same.
+//! The final checks of a run: the cluster is healthy again, the faults have leaked nothing, and all replicas are
+//! identical.
 
 use std::time::Duration;
 
@@ -17,28 +17,28 @@ use crate::nodes;
 use crate::scene::Scene;
 use crate::sets::items;
 
-/// The time in which all has to be well.
+/// The time within which the cluster must recover.
 const CONVERGE: Duration = Duration::from_secs(60);
-/// Keys of a transaction.
+/// The number of keys per transaction.
 const KEYS_AT_ONCE: usize = 100;
 
-/// A client of the first member.
+/// Returns a client of the first member.
 fn first(servers: &Servers) -> http::Client {
     servers.client(*servers.nodes().start())
 }
 
-/// Reads all that there is in the end; the revision of a last write, which the watchers wait for.
+/// Records the final state. Returns the revision of a final write, which the watchers wait for.
 pub(super) fn last(servers: &Servers, scene: &Scene) -> u64 {
     let mut client = first(servers);
     let mut closing = Client::new(scene, 0);
-    let closed = wait_for("a last write", LIMIT, || closing.write_last());
+    let closed = wait_for("the final write", LIMIT, || closing.write_last());
     let body = json!({"then": [{"get": {"prefix": "/p/"}}, {"get": {"prefix": nodes::PREFIX}}]});
-    let (_, read) = wait_for("the last state", LIMIT, || {
+    let (_, read) = wait_for("the final state", LIMIT, || {
         kv::txn(&mut client, &body).filter(|(status, _)| *status == 200)
     });
     let mut state = items(&read["results"][0]["get"]["items"]);
     let nodes = read["results"][1]["get"]["items"].as_array();
-    // ZooKeeper's clients don't say that it is a number.
+    // ZooKeeper clients store numbers as untyped text.
     state.extend(nodes.expect("items").iter().map(|item| {
         let number = item["value"]
             .as_str()
@@ -52,17 +52,19 @@ pub(super) fn last(servers: &Servers, scene: &Scene) -> u64 {
     closed
 }
 
-/// All nodes serve, and nothing is left of those who are gone.
+/// Waits until all nodes are ready and the stopped clients' leases and locks are gone.
 pub(super) fn comes_to_rest(servers: &Servers) {
     for node in servers.nodes() {
         let mut client = servers.client(node);
-        wait_until("a node to serve", CONVERGE, || {
+        wait_until("the node to become ready", CONVERGE, || {
             let answer = client.request("GET", "/readyz", &[], b"");
             answer.is_ok_and(|answer| answer.status == 200)
         });
-        wait_until("leases of the gone to end", CONVERGE, || {
-            leases::left(&mut client) == Some(0)
-        });
+        wait_until(
+            "the leases of the stopped clients to expire",
+            CONVERGE,
+            || leases::left(&mut client) == Some(0),
+        );
         wait_until("the lock to be free", CONVERGE, || {
             let entries = json!({"then": [{"get": {"prefix": format!("/@lock/{LOCK}/")}}]});
             let found = kv::txn(&mut client, &entries);
@@ -74,7 +76,7 @@ pub(super) fn comes_to_rest(servers: &Servers) {
     }
 }
 
-/// Every key can be read and written from any node: no transaction holds it.
+/// Asserts that every key can be read and written through any node, so no transaction still locks it.
 pub(super) fn every_key_is_free(servers: &Servers) {
     let mut clients: Vec<caucus_tests::http::Client> =
         servers.nodes().map(|node| servers.client(node)).collect();
@@ -82,27 +84,28 @@ pub(super) fn every_key_is_free(servers: &Servers) {
     for prefix in ["/p/", "/count"] {
         keys.extend(kv::list(&mut clients[0], prefix));
     }
-    assert!(!keys.is_empty(), "there are keys");
+    assert!(!keys.is_empty(), "the run wrote no keys");
     for (at, part) in keys.chunks(KEYS_AT_ONCE).enumerate() {
         let count = clients.len();
         let client = &mut clients[at % count];
         let name = |item: &Value| item["key"].clone();
         let put = |item: &Value| json!({"put": {"key": name(item), "value": item["value"]}});
         let body = json!({"then": part.iter().map(put).collect::<Vec<_>>()});
-        wait_until("keys to be free", CONVERGE, || {
+        wait_until("the keys to be unlocked", CONVERGE, || {
             kv::txn(client, &body).is_some_and(|(status, _)| status == 200)
         });
     }
 }
 
-/// Each replica of each group has the same state at the same place in the log, and all get to the same place.
+/// Asserts that all replicas of each group converge on the same log position and have the same state at equal
+/// positions.
 pub(super) fn replicas_agree(servers: &Servers) -> usize {
     let address = |node| (node, servers.peer_address(node).to_string());
     let addresses: Vec<_> = servers.nodes().map(address).collect();
     replicas::agree("proof", &mut first(servers), &addresses)
 }
 
-/// The hash of all keys in etcd's API is the same from every node, at a revision.
+/// Asserts that etcd's hash of all keys at one revision is the same on every node.
 pub(super) fn nodes_agree(servers: &Servers) {
     let ask = |node: u32, revision: u64| {
         let body = json!({"revision": revision.to_string()});

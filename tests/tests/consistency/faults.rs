@@ -1,5 +1,5 @@
-//! Each fault: it begins, work goes on meanwhile, it ends. What is returned says how much of it was felt; a fault of
-//! which nothing was felt has proved nothing, and fails the run.
+//! The fault implementations. Each one starts the fault, lets the workload continue, and ends the fault. The return
+//! value measures the fault's effect. A fault without an effect proves nothing and fails the run.
 
 use std::time::Duration;
 
@@ -11,14 +11,14 @@ use rustix::process::Signal;
 use crate::LIMIT;
 use crate::nemesis::{BESIDE, Nemesis, WITHOUT};
 
-/// Longer than it takes to elect somebody.
+/// The duration of a partition, which exceeds the duration of an election.
 const CUT: Duration = Duration::from_secs(3);
 const DELAYS: Duration = Duration::from_secs(4);
 const DELAY: Duration = Duration::from_millis(60);
 const SLOW_SYNC: Duration = Duration::from_millis(250);
-/// At a tenth too fast or too slow, half a second off.
+/// The duration of a clock fault. A clock that runs 10% fast or slow drifts by half a second in this time.
 const OTHER_CLOCK: Duration = Duration::from_secs(5);
-/// A clock that is as much off as this isn't right.
+/// The minimum offset at which a clock counts as skewed.
 const OFF_MS_MIN: u64 = 200;
 
 type Ways = Vec<(u32, u32)>;
@@ -26,7 +26,7 @@ type Ways = Vec<(u32, u32)>;
 impl Nemesis<'_> {
     pub(super) fn kill(&mut self, node: u32) -> u64 {
         self.servers.kill(node);
-        self.go_on("work without a node", WITHOUT);
+        self.go_on("progress with a node down", WITHOUT);
         self.servers.revive(node, Clock::Right);
         1
     }
@@ -38,19 +38,19 @@ impl Nemesis<'_> {
             .clone()
             .for_each(|node| self.servers.spawn(node, Clock::Right));
         nodes.for_each(|node| self.servers.await_ready(node));
-        self.go_on("work of those who came back", 1);
+        self.go_on("progress after the restart", 1);
         1
     }
 
     pub(super) fn pause(&mut self, node: u32, time: Duration) -> u64 {
         self.servers.signal(node, Signal::STOP);
         let stat = format!("/proc/{}/stat", self.servers.pid(node));
-        wait_until("a node to be stopped", LIMIT, || {
+        wait_until("the node to be paused", LIMIT, || {
             let stat = std::fs::read_to_string(&stat).unwrap_or_default();
             stat.rsplit_once(") ")
                 .is_some_and(|(_, rest)| rest.starts_with('T'))
         });
-        self.go_on_for("work beside a node that is stopped", WITHOUT, time);
+        self.go_on_for("progress with a node paused", WITHOUT, time);
         self.servers.signal(node, Signal::CONT);
         1
     }
@@ -86,15 +86,15 @@ impl Nemesis<'_> {
         self.cut(&[self.from(node), self.to(node)].concat())
     }
 
-    /// Messages that were held arrive late, or never.
+    /// Cuts the given directions. Held messages arrive late or never.
     pub(super) fn cut(&mut self, ways: &[(u32, u32)]) -> u64 {
         let (held, passed) = self.count(ways);
         self.servers.wires().cut(ways);
-        self.go_on_for("work beside a cut", BESIDE, CUT);
+        self.go_on_for("progress during a partition", BESIDE, CUT);
         let (held_after, passed_after) = self.count(ways);
-        // What was on its way when it was cut.
+        // Allow for the data that was in flight at the time of the cut.
         let slack = 2 * ways.len() as u64;
-        assert!(passed_after <= passed + slack, "a cut wire lets through");
+        assert!(passed_after <= passed + slack, "data passed a cut wire");
         if self.random.below(2) == 0 {
             self.servers.wires().reset(ways);
         }
@@ -118,7 +118,7 @@ impl Nemesis<'_> {
         let all = self.all();
         let before = self.servers.wires().passed(&all);
         self.servers.wires().delay(&all, DELAY);
-        self.go_on_for("work over a slow network", WITHOUT, DELAYS);
+        self.go_on_for("progress on a slow network", WITHOUT, DELAYS);
         let passed = self.servers.wires().passed(&all) - before;
         self.servers.wires().mend();
         passed
@@ -130,48 +130,48 @@ impl Nemesis<'_> {
         let mut broken = 0;
         while begun.elapsed() < CUT {
             broken += self.servers.wires().reset(&all);
-            self.go_on("work between resets", 1);
+            self.go_on("progress between connection resets", 1);
             (0..20).for_each(|_| pause());
         }
-        self.go_on("work after resets", WITHOUT);
+        self.go_on("progress after connection resets", WITHOUT);
         broken
     }
 
     pub(super) fn slow_sync(&mut self, node: u32) -> u64 {
         let pid = self.servers.pid(node);
         let strace = Strace::syncs(pid, Sync::Slow(SLOW_SYNC), self.servers.dir());
-        self.go_on_for("work beside a slow disk", WITHOUT, CUT);
+        self.go_on_for("progress with a slow disk", WITHOUT, CUT);
         strace.hits()
     }
 
-    /// After a sync that failed nobody knows what is on the disk, and the next one may well succeed: all replicas of
-    /// the node have to stop, or the node has to.
+    /// After a failed fsync the contents of the disk are unknown, although the next fsync may succeed. All replicas of
+    /// the node must stop, or the node must exit.
     pub(super) fn fail_sync(&mut self, node: u32) -> u64 {
         let pid = self.servers.pid(node);
         let strace = Strace::syncs(pid, Sync::FailsOnce, self.servers.dir());
-        wait_until("a node whose sync failed to stop", LIMIT, || {
+        wait_until("the node to stop after a failed fsync", LIMIT, || {
             let stopped = self.servers.stopped_replicas(node);
             self.servers.ended(node).is_some() || stopped.is_some_and(|stopped| stopped > 0)
         });
         let hits = strace.hits();
         drop(strace);
-        self.go_on("work beside a node that has stopped", WITHOUT);
-        // By itself: whoever watches over it starts it again.
+        self.go_on("progress with a node stopped", WITHOUT);
+        // The node exits on its own, so that its supervisor restarts it.
         assert_eq!(self.servers.await_end(node), Some(1), "node {node}");
         self.servers.revive(node, Clock::Right);
         hits
     }
 
-    /// The node may stop if there isn't a single block left; it may not be wrong.
+    /// The node may stop if its disk has no free block, but it must not return wrong results.
     pub(super) fn full_disk(&mut self, node: u32) -> u64 {
         self.servers.fill(node);
-        wait_until("a node to know that its disk is full", LIMIT, || {
+        wait_until("the node to detect its full disk", LIMIT, || {
             self.servers.ended(node).is_some() || self.is_full(node)
         });
-        self.go_on_for("work beside a full disk", BESIDE, CUT);
+        self.go_on_for("progress with a full disk", BESIDE, CUT);
         self.servers.relieve(node);
-        // Stopped replicas restart by themselves. If a sync failed, the node exits and needs a supervisor.
-        wait_until("a node to recover or to exit", LIMIT, || {
+        // Stopped replicas restart automatically. If an fsync failed, the node exits and needs a supervisor.
+        wait_until("the node to recover or exit", LIMIT, || {
             let has_recovered =
                 !self.is_full(node) && self.servers.stopped_replicas(node) == Some(0);
             has_recovered || self.servers.ended(node).is_some()
@@ -192,19 +192,19 @@ impl Nemesis<'_> {
     pub(super) fn another_clock(&mut self, node: u32, clock: Clock) -> u64 {
         self.servers.stop(node);
         self.servers.revive(node, clock);
-        self.go_on_for("work beside another clock", WITHOUT, OTHER_CLOCK);
+        self.go_on_for("progress with a skewed clock", WITHOUT, OTHER_CLOCK);
         let off = self.servers.clock_off_ms(node);
         self.servers.stop(node);
         self.servers.revive(node, Clock::Right);
         off.saturating_sub(OFF_MS_MIN)
     }
 
-    /// Its data are put aside; in the end it has them again.
+    /// Restarts a node with an empty data directory, and restores its data afterwards.
     pub(super) fn wipe(&mut self, node: u32) -> u64 {
         self.servers.kill(node);
         self.servers.lose_data(node);
         self.servers.spawn(node, Clock::Right);
-        let ended = wait_for("a node without its data to be refused", LIMIT, || {
+        let ended = wait_for("the wiped node to be rejected", LIMIT, || {
             self.servers.ended(node)
         });
         let said = self.servers.said(node);
@@ -212,7 +212,7 @@ impl Nemesis<'_> {
         let last = said.lines().last().unwrap_or_default();
         assert!(last.contains("the cluster refuses this node"), "{last}");
         self.servers.await_end(node);
-        self.go_on("work without a node", WITHOUT);
+        self.go_on("progress with a node down", WITHOUT);
         self.servers.find_data(node);
         self.servers.revive(node, Clock::Right);
         1

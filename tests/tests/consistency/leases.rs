@@ -1,4 +1,5 @@
-//! Leases: granted, given keys in several groups, renewed, looked at, and ended or left alone.
+//! The lease workload: each lease is granted, attached to keys in several groups, renewed, read, and then revoked or
+//! left to expire.
 
 use std::time::Duration;
 
@@ -11,13 +12,12 @@ use serde_json::{Value, json};
 
 use crate::scene::Scene;
 
-/// The longest.
+/// The longest TTL that the workload uses.
 pub(super) const TTL_MAX: Duration = Duration::from_secs(3);
-/// Groups have their keys in any of these.
+/// The number of directories over which the keys are spread.
 const DIRECTORIES: u64 = 6;
 const KEYS: u64 = 3;
-/// A lessee that has waited so long for an end has other things to do; it is looked for once more when
-/// all is over.
+/// The maximum time that a client waits for its lease to expire. The final checks look for the lease again.
 const END_WAIT: Duration = Duration::from_secs(8);
 
 pub(super) fn play(scene: &Scene, number: u64) {
@@ -34,7 +34,7 @@ pub(super) fn play(scene: &Scene, number: u64) {
     }
 }
 
-/// A client that has one lease after the other.
+/// A client that uses one lease at a time.
 struct Lessee<'s> {
     scene: &'s Scene,
     nodes: Vec<Client>,
@@ -45,7 +45,7 @@ struct Lessee<'s> {
 }
 
 impl Lessee<'_> {
-    /// One lease, from its grant to its end.
+    /// Runs the lifecycle of one lease, from grant to revocation or expiry.
     fn life(&mut self) {
         let number = self.scene.recorder.value();
         self.lease = format!("{:016x}", (self.scene.seed << 40) + number + 1);
@@ -73,7 +73,7 @@ impl Lessee<'_> {
         }
     }
 
-    /// Until its keys are gone.
+    /// Waits until the lease's keys are deleted.
     fn await_end(&mut self) {
         let begun = Stopwatch::start();
         while begun.elapsed() < END_WAIT && !self.scene.recorder.is_over() {
@@ -85,7 +85,8 @@ impl Lessee<'_> {
         }
     }
 
-    /// Says what is done and what came of it: true if it was, false if the lease isn't there.
+    /// Sends a request and records it with its outcome. Returns true on success, false if the lease does not exist, and
+    /// `None` if the outcome is unknown.
     fn say(&mut self, what: Value, request: (&str, &str, Value)) -> Option<(bool, Value)> {
         let by = format!("lessee-{}", self.scene.recorder.process());
         let mut value = what;
@@ -107,7 +108,7 @@ impl Lessee<'_> {
             let seen = results.map(|result| result["get"]["items"][0]["value"].clone());
             value["seen"] = seen.collect();
         }
-        // A revoke that was sent once and isn't answered so may have been done all the same.
+        // A revoke that was sent once and got any other response may still have been applied.
         let is_gone = json["code"] == "lease_not_found" || json["failed"] == "lease_not_found";
         let kind = match (done, is_gone) {
             (true, _) => Type::Ok,
@@ -137,7 +138,7 @@ impl Lessee<'_> {
         said.is_some_and(|(done, _)| done)
     }
 
-    /// Whether it is worth going on.
+    /// Sends a keepalive. Returns false if the lease does not exist.
     fn keep_alive(&mut self) -> bool {
         let target = format!("/v1/leases/{}/keepalive?timeout=2", self.lease);
         let said = self.say(json!({"do": "keepalive"}), ("POST", &target, json!({})));
@@ -149,7 +150,7 @@ impl Lessee<'_> {
         self.say(json!({"do": "revoke"}), ("DELETE", &target, json!({})));
     }
 
-    /// Whether any key is there.
+    /// Reads the lease's keys and returns whether any exists.
     fn look(&mut self) -> Option<bool> {
         let get = |key: &String| json!({"get": {"key": key}});
         let body = json!({"then": self.keys.iter().map(get).collect::<Vec<_>>()});
@@ -160,7 +161,7 @@ impl Lessee<'_> {
     }
 }
 
-/// Leases that live, and keys that they have; `None` if that can't be told now.
+/// Returns the number of remaining leases plus their keys, or `None` if a request fails.
 pub(super) fn left(client: &mut Client) -> Option<usize> {
     let leases = client.request("GET", "/v1/leases", &[], b"").ok()?;
     let keys = json!({"then": [{"get": {"prefix": "/lease/"}}]});

@@ -1,4 +1,4 @@
-//! Lockers: each takes the lock, does a step that is guarded by its token, and gives it back.
+//! The lock workload: each client acquires the lock, writes under its fencing token, and releases the lock.
 
 use caucus_history::history::Type;
 use caucus_tests::http::Client;
@@ -21,9 +21,9 @@ pub(super) fn play(scene: &Scene, number: u64) {
     }
 }
 
-/// `None`: this node was no use.
+/// Runs one acquire, write and release cycle. Returns `None` if the client should try another node.
 fn turn(scene: &Scene, number: u64, node: &mut Client) -> Option<()> {
-    // One call at a time, each under a name of its own: an answer that was lost belongs to no later one.
+    // Each call uses a new process name, so that a lost response cannot be attributed to a later call.
     let by = format!("locker-{number}-{}", scene.recorder.process());
     let lock = |token: &Value| json!({"lock": LOCK, "token": token});
     scene

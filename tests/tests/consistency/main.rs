@@ -1,16 +1,17 @@
-//! Real processes under fire, and all that clients were told held against one order (`caucus-history`).
+//! Consistency tests: real processes run under fault injection, and `caucus-history` checks every client response
+//! against one total order.
 //!
 //! ```text
-//!  registers, compares, lists, many keys at once ──────────┐
+//!  registers, compares, lists, multi-key transactions ─────┐
 //!  bank, sets, counters, causal pairs, leases ─────────────┤
-//!  ZooKeeper's clients, who go on with their session ───────┤
-//!  watchers, who come back at another node ────────────────┼─▶ Recorder ─▶ all checkers
-//!  lockers: a token, and a step that is guarded by it ─────┤        ▲
+//!  ZooKeeper clients that resume their sessions ───────────┤
+//!  watchers that reconnect to another node ────────────────┼─▶ Recorder ─▶ all checkers
+//!  lockers: a fencing token and a write guarded by it ─────┤        ▲
 //!  nemesis: processes, network, disks, clocks ─────────────┘        │
-//!  ending: healed, all agree, nothing is left behind ───────────────┘
+//!  final checks: healed, converged, nothing leaked ─────────────────┘
 //! ```
 //!
-//! A run that fails leaves its history in `target/tmp`.
+//! A failed run saves its history in `target/tmp`.
 
 mod bank;
 mod causal;
@@ -66,7 +67,7 @@ fn run(seed: u64, faults: &[Fault], time: Duration) -> Report {
     })
 }
 
-/// Plays a run in which `deed` makes these faults. `room`: nodes that may join.
+/// Executes a run in which `deed` injects these faults. `room` is the number of nodes that may join.
 fn play(
     seed: u64,
     mut servers: Servers,
@@ -107,7 +108,7 @@ fn play(
     let history = scene.recorder.history();
     assert!(
         nodes::have_played(&history),
-        "ZooKeeper's clients got no answers"
+        "too few ZooKeeper requests succeeded"
     );
     Report {
         answers: judge(&kept),
@@ -116,7 +117,7 @@ fn play(
     }
 }
 
-/// Some clusters cut their logs early, and so send snapshots to those who were away.
+/// With an odd seed, the cluster truncates its Raft logs early, so that nodes that were down catch up from snapshots.
 fn settings(seed: u64) -> String {
     match seed % 2 {
         0 => String::new(),
@@ -124,7 +125,7 @@ fn settings(seed: u64) -> String {
     }
 }
 
-/// Keeps the history of a run that fails, however it does.
+/// Saves the history of a failed run, whatever the cause of the failure.
 struct Kept(Arc<Scene>);
 
 impl Kept {
@@ -147,7 +148,7 @@ impl Drop for Kept {
     }
 }
 
-/// Those that this machine lets happen.
+/// Returns the faults that this host supports.
 fn possible(servers: &Servers, faults: &[Fault]) -> Vec<Fault> {
     let mut possible = Vec::new();
     for fault in faults {
@@ -203,13 +204,13 @@ fn join(actor: JoinHandle<()>) {
     }
 }
 
-/// The number of answers that were checked; panics if one of them can't be.
+/// Checks the history and returns the number of responses checked. Panics on any violation.
 fn judge(kept: &Kept) -> usize {
     let (history, seed) = (kept.0.recorder.history(), kept.0.seed);
     let checked = caucus_history::check(&history);
     let found = checked.violations;
     eprintln!(
-        "seed {seed}: {} lines, {} answers checked, {} unknown writes that happened",
+        "seed {seed}: {} lines, {} responses checked, {} indeterminate writes that were applied",
         history.lines.len(),
         checked.answers,
         checked.placed

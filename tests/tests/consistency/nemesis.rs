@@ -1,4 +1,4 @@
-//! Faults, their times, and the proof that they came.
+//! The nemesis: it schedules faults and records evidence that they took effect.
 
 use std::time::Duration;
 
@@ -11,52 +11,52 @@ use caucus_tests::strace::Strace;
 use caucus_tests::wait::{Stopwatch, wait_until};
 use serde_json::json;
 
-/// Answers between two faults: the cluster is whole then.
+/// The number of responses to wait for between two faults, while the cluster is healthy.
 const WHOLE: usize = 150;
-/// Answers while a node is away.
+/// The number of responses to wait for while a node is down.
 pub(super) const WITHOUT: usize = 100;
-/// Answers while some groups may be out of reach, and clients wait for them.
+/// The number of responses to wait for while some groups may be unreachable and block their clients.
 pub(super) const BESIDE: usize = 10;
 
-/// A fault.
+/// A fault that the nemesis can inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// One node is killed with -9, and comes back.
+    /// One node is killed with SIGKILL and restarted.
     Kill,
-    /// All are killed at the same time, and come back.
+    /// All nodes are killed at the same time and restarted.
     KillAll,
-    /// One node is stopped, and goes on.
+    /// One node is paused and resumed.
     Pause,
-    /// The node that leads most is stopped for longer than leases live.
+    /// The node that leads the most groups is paused for longer than the lease TTL.
     PauseLong,
-    /// Two nodes don't hear each other.
+    /// Two nodes are partitioned from each other.
     CutPair,
-    /// A node and all others don't hear each other.
+    /// One node is partitioned from all others.
     CutNode,
-    /// A node isn't heard by the others.
+    /// A node's outgoing traffic is blocked.
     Dumb,
-    /// A node doesn't hear the others.
+    /// A node's incoming traffic is blocked.
     Deaf,
-    /// Everything takes long.
+    /// All peer traffic is delayed.
     Delay,
-    /// Connections are reset, again and again.
+    /// Connections are reset repeatedly.
     Resets,
-    /// A node's disk takes long to sync.
+    /// A node's fsyncs are slow.
     SlowSync,
-    /// A node's syncs fail once: it has to stop.
+    /// A node's fsyncs fail once, and the node must stop.
     FailSync,
     /// A node's disk is full.
     FullDisk,
-    /// A node's clock on the wall is an hour ahead, or behind.
+    /// A node's wall clock is an hour ahead or behind.
     ClockOff,
-    /// A node's clocks go too fast, or too slowly.
+    /// A node's clocks run too fast or too slowly.
     ClockRate,
-    /// A node comes back with nothing: it has to be refused.
+    /// A node restarts without its data and must be rejected.
     Wipe,
 }
 
 impl Fault {
-    /// Every one.
+    /// All faults.
     pub(super) const ALL: [Fault; 16] = [
         Fault::Kill,
         Fault::KillAll,
@@ -97,22 +97,24 @@ impl Fault {
         }
     }
 
-    /// Whether this machine lets it happen; what is missing if not.
+    /// Checks that this host supports the fault. The error names the missing prerequisite.
     pub(super) fn is_possible(self, servers: &Servers) -> Result<(), &'static str> {
         match self {
-            Fault::SlowSync | Fault::FailSync if !Strace::is_here() => Err("no strace"),
+            Fault::SlowSync | Fault::FailSync if !Strace::is_here() => {
+                Err("strace is not installed")
+            }
             Fault::ClockOff | Fault::ClockRate
                 if caucus_tests::servers::libfaketime().is_none() =>
             {
-                Err("no libfaketime")
+                Err("libfaketime is not installed")
             }
-            Fault::FullDisk if !servers.have_disks() => Err("no small disks"),
+            Fault::FullDisk if !servers.have_disks() => Err("cannot mount small disks"),
             _ => Ok(()),
         }
     }
 }
 
-/// The task that makes them.
+/// The task that injects faults.
 pub(super) struct Nemesis<'r> {
     pub(super) servers: &'r mut Servers,
     pub(super) scene: &'r Scene,
@@ -120,7 +122,7 @@ pub(super) struct Nemesis<'r> {
 }
 
 impl Nemesis<'_> {
-    /// Does each fault, and goes on with any of them until the time is over. Returns which.
+    /// Injects each fault once, then random ones until `time` has elapsed. Returns the injected faults.
     pub(super) fn play(&mut self, faults: &[Fault], time: Duration) -> Vec<Fault> {
         let begun = Stopwatch::start();
         let mut done = Vec::new();
@@ -130,35 +132,35 @@ impl Nemesis<'_> {
                 0 => faults[self.random.below(faults.len() as u64) as usize],
                 len => ahead.swap_remove(self.random.below(len as u64) as usize),
             };
-            self.go_on("work before a fault", WHOLE);
+            self.go_on("progress before a fault", WHOLE);
             self.strike(fault);
             done.push(fault);
         }
-        self.go_on("work after the last fault", WHOLE);
+        self.go_on("progress after the last fault", WHOLE);
         done
     }
 
-    /// Waits for so many more answers.
+    /// Waits for `more` additional successful transactions.
     pub(super) fn go_on(&self, what: &str, more: usize) {
         let answered = || self.scene.recorder.count("txn", Type::Ok);
         let goal = answered() + more;
         wait_until(what, LIMIT, || answered() >= goal);
     }
 
-    /// The same, and for so long at least: some faults need time to be felt.
+    /// Like `go_on`, but also waits for at least `time`, because some faults take time to have an effect.
     pub(super) fn go_on_for(&self, what: &str, more: usize, time: Duration) {
         let begun = Stopwatch::start();
         self.go_on(what, more);
         wait_until(what, LIMIT, || begun.elapsed() >= time);
     }
 
-    /// Any node, the one that leads most groups, or the one that leads the placement group.
+    /// Picks a random node, the node that leads the most groups, or the placement leader.
     pub(super) fn victim(&mut self) -> u32 {
         match self.random.below(3) {
             0 => {
                 let mut nodes = self.servers.nodes();
                 let at = self.random.below(nodes.clone().count() as u64);
-                nodes.nth(at as usize).expect("there are nodes")
+                nodes.nth(at as usize).expect("the cluster has nodes")
             }
             1 => self.servers.busiest(),
             _ => self.servers.oracle(),

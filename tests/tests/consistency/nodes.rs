@@ -1,4 +1,4 @@
-//! Clients of ZooKeeper's protocol: they write and read nodes, and go on with their session at another server when a connection
+//! The ZooKeeper workload: clients read and write znodes, and resume their sessions on another server when a connection
 //! breaks.
 
 use std::time::Duration;
@@ -15,11 +15,11 @@ use serde_json::{Value, json};
 
 use crate::scene::Scene;
 
-/// What the keys of all nodes that are written here begin with.
+/// The key prefix of all znodes that this workload writes.
 pub(super) const PREFIX: &str = "/@zk/main/r";
 const NODES: u64 = 4;
 const SESSION_MS: i32 = 20_000;
-/// A client that waits longer has lost its server.
+/// The time after which a client considers its server failed.
 const PATIENCE: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(50);
 const ANSWERS_MIN: usize = 100;
@@ -51,7 +51,7 @@ pub(super) fn play(scene: &Scene, number: u64) {
     });
 }
 
-/// Whether so many of their requests were answered that the history says something.
+/// Whether enough ZooKeeper requests succeeded for the history to be meaningful.
 pub(super) fn have_played(history: &History) -> bool {
     let of_nodes = history.lines.iter().filter(|line| {
         let key = line.value[0][1].as_str().unwrap_or_default();
@@ -60,13 +60,15 @@ pub(super) fn have_played(history: &History) -> bool {
     of_nodes.count() >= ANSWERS_MIN
 }
 
-/// A node serves ZooKeeper's clients two ports above its own.
+/// Returns a node's ZooKeeper address, which is two ports above its client port.
 fn port(address: &str) -> String {
-    let (host, port) = address.rsplit_once(':').expect("host and port");
+    let (host, port) = address
+        .rsplit_once(':')
+        .expect("the address has a host and a port");
     format!("{host}:{}", port.parse::<u16>().expect("a port") + 2)
 }
 
-/// Does something; `false`: the connection is of no use any more.
+/// Runs a random operation. Returns false if the connection is no longer usable.
 async fn act(scene: &Scene, client: &mut Client, random: &mut Random) -> bool {
     let recorder = &scene.recorder;
     let node = random.below(NODES);
@@ -89,13 +91,13 @@ fn begin(recorder: &Recorder, steps: Vec<Value>) -> Line {
     begin
 }
 
-/// The answer; `None`: nobody knows what came of it.
+/// Sends a request and returns the reply, or `None` if the outcome is unknown.
 async fn call(client: &mut Client, request: Request) -> Option<Reply> {
     let answer = tokio::time::timeout(PATIENCE, client.call(request)).await;
     answer.ok()?.ok()
 }
 
-/// Writes down what came of a write.
+/// Records the outcome of a write.
 fn written(recorder: &Recorder, begin: Line, reply: Option<&Reply>) -> bool {
     let is_done = |answer: &Answer| match answer {
         Answer::Multi(done) => done.iter().all(|done| matches!(done, Done::Answer(..))),
@@ -139,7 +141,7 @@ async fn create(recorder: &Recorder, client: &mut Client, node: u64) -> bool {
     written(recorder, begin, reply.as_ref())
 }
 
-/// Writes nodes, all at once.
+/// Writes znodes atomically.
 async fn set(recorder: &Recorder, client: &mut Client, nodes: &[u64]) -> bool {
     let value = recorder.value();
     let steps = nodes
@@ -162,7 +164,7 @@ async fn set(recorder: &Recorder, client: &mut Client, nodes: &[u64]) -> bool {
     written(recorder, begin, reply.as_ref())
 }
 
-/// Reads a node; `synced`: behind a `sync`, which is sent with it.
+/// Reads a znode. If `synced` is set, the read is pipelined after a `sync`.
 async fn read(recorder: &Recorder, client: &mut Client, node: u64, synced: bool) -> bool {
     let step = |value: Value| vec![json!(["r", format!("{PREFIX}{node}"), value])];
     let begin = begin(recorder, step(Value::Null));
@@ -193,7 +195,7 @@ async fn read(recorder: &Recorder, client: &mut Client, node: u64, synced: bool)
             value: step(value).into(),
             held: Some(true),
             mods: vec![changed],
-            // It is of the present, and not older than this.
+            // The read is current, and no older than this zxid.
             at_least: zxid,
             ..begin
         },

@@ -1,4 +1,4 @@
-//! Clients that write, read and compare registers and lists of many groups.
+//! The register workload: clients write, read and compare registers and lists in many groups.
 
 use caucus_tests::random::Random;
 use serde_json::{Value, json};
@@ -6,11 +6,12 @@ use serde_json::{Value, json};
 use crate::client::Client;
 use crate::scene::Scene;
 
-/// In as many groups as that makes.
+/// The number of directories, which spread the keys over the groups.
 const DIRECTORIES: u64 = 6;
-/// Registers, and lists, of a directory.
+/// The number of registers, and of lists, per directory.
 const KEYS: u64 = 2;
-/// After so many values there are other keys: lists don't get long, and what a key has been through fits a search.
+/// The number of values after which the workload switches to new keys. This keeps lists short and each key's history
+/// small enough for the checker's search.
 const ERA: u64 = 4000;
 
 pub(super) fn play(scene: &Scene, number: u64) {
@@ -26,7 +27,7 @@ fn key(kind: char, value: u64, random: &mut Random) -> String {
     format!("/p/{directory}/{kind}{key}-{}", value / ERA)
 }
 
-/// Two different keys.
+/// Draws two different keys.
 fn two(mut draw: impl FnMut() -> String) -> [String; 2] {
     let first = draw();
     loop {

@@ -1,4 +1,4 @@
-//! The runs of each CI, three kinds of faults in each.
+//! The runs that CI executes, with three kinds of fault each.
 
 use crate::nemesis::Fault;
 use crate::{RUN, run};
@@ -9,23 +9,23 @@ fn nodes_are_killed_and_cut_off() {
 }
 
 #[test]
-fn nodes_are_stopped_and_not_heard() {
+fn nodes_are_paused_and_cannot_send() {
     run(2, &[Fault::Pause, Fault::PauseLong, Fault::Dumb], RUN);
 }
 
 #[test]
-fn all_are_killed_and_disks_are_full() {
+fn all_nodes_are_killed_and_disks_are_full() {
     run(3, &[Fault::KillAll, Fault::CutPair, Fault::FullDisk], RUN);
 }
 
-/// A node whose disk has failed must not live on without its replicas.
+/// A node whose disk has failed must not keep running without its replicas.
 #[test]
 fn disks_are_slow_or_fail() {
     run(4, &[Fault::SlowSync, Fault::FailSync, Fault::Kill], RUN);
 }
 
 #[test]
-fn clocks_are_wrong_and_nodes_are_deaf() {
+fn clocks_are_skewed_and_nodes_cannot_receive() {
     run(5, &[Fault::ClockOff, Fault::ClockRate, Fault::Deaf], RUN);
 }
 

@@ -1,4 +1,5 @@
-//! Backups under fire: what one of them brings back, at another size, is what watchers were told up to its revision.
+//! Backups under fault injection. A backup that is restored to a different cluster size must match the events that
+//! watchers received up to its revision.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +19,7 @@ const SEED: u64 = 8;
 const TIME: Duration = Duration::from_secs(25);
 const FAULTS: [Fault; 2] = [Fault::Kill, Fault::CutNode];
 
-/// The keys that watchers are told of, as they were at a revision.
+/// Reconstructs the watched keys at a revision from the recorded watch events.
 fn told(history: &History, revision: u64) -> BTreeMap<String, Value> {
     let mut changes = BTreeMap::new();
     for line in history
@@ -44,7 +45,7 @@ fn told(history: &History, revision: u64) -> BTreeMap<String, Value> {
 }
 
 #[test]
-fn backups_are_the_state_of_their_revision() {
+fn backups_match_the_state_at_their_revision() {
     let folder = tempfile::tempdir().expect("a folder");
     let folder = folder.path().display().to_string();
     let report = play(SEED, Servers::start(3, ""), 0, &FAULTS, |nemesis| {
@@ -52,7 +53,7 @@ fn backups_are_the_state_of_their_revision() {
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 while !is_over.load(Ordering::Relaxed) {
-                    // One that fails is taken up by the next.
+                    // If a backup fails, the next one resumes it.
                     run_at(
                         &endpoints,
                         &format!("backup create {folder} --timeout 3")[..],
@@ -64,7 +65,7 @@ fn backups_are_the_state_of_their_revision() {
             done
         })
     });
-    // Nothing is left of that cluster but its backups.
+    // Only the backups of that cluster remain.
     let backups = run(&format!("backup list {folder} -o json")[..]).json();
     let revisions = backups.as_array().expect("a list").iter();
     let revisions: Vec<u64> = revisions
@@ -90,7 +91,7 @@ fn backups_are_the_state_of_their_revision() {
     }
 }
 
-/// Watchers aren't told of those.
+/// Whether the key is a list. Watchers do not record lists.
 fn is_list(key: &str) -> bool {
     key.rsplit('/').next().unwrap_or_default().starts_with('l')
 }

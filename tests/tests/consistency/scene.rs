@@ -1,4 +1,4 @@
-//! Things that everybody in a run shares.
+//! The state that all clients of a run share.
 
 use std::ops::RangeInclusive;
 use std::sync::Mutex;
@@ -7,15 +7,15 @@ use std::time::Duration;
 use caucus_history::Recorder;
 use caucus_tests::http;
 
-/// A client that waits longer has lost its node; longer than the deadline that it gives.
+/// The time after which a client considers its node failed. It exceeds the request deadline that the client sets.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// The needs of a client of any kind.
+/// The context that every workload client needs.
 pub(super) struct Scene {
     pub(super) recorder: Recorder,
-    /// Of all nodes that there are in the course of the run.
+    /// The addresses of all nodes that take part in the run at any time.
     pub(super) addresses: Vec<String>,
-    /// Those that are members now.
+    /// The current members.
     members: Mutex<RangeInclusive<u32>>,
     pub(super) seed: u64,
 }
@@ -30,22 +30,22 @@ impl Scene {
         }
     }
 
-    /// From now on clients go to these.
+    /// Directs all further client requests to these members.
     pub(super) fn set_members(&self, members: RangeInclusive<u32>) {
-        *self.members.lock().expect("no panic under this lock") = members;
+        *self.members.lock().expect("the mutex is not poisoned") = members;
     }
 
-    /// The place of a member among the addresses; which one is the caller's matter.
+    /// Maps `at` round-robin to a current member and returns its index in `addresses`.
     pub(super) fn member(&self, at: usize) -> usize {
-        let members = self.members.lock().expect("no panic under this lock");
+        let members = self.members.lock().expect("the mutex is not poisoned");
         members
             .clone()
             .nth(at % members.clone().count())
-            .expect("there are members") as usize
+            .expect("the cluster has members") as usize
             - 1
     }
 
-    /// A client of each node.
+    /// Returns a client for each node.
     pub(super) fn nodes(&self) -> Vec<http::Client> {
         let nodes = self.addresses.iter().map(|address| {
             let mut client = http::Client::new(address);

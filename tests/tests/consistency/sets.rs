@@ -1,4 +1,4 @@
-//! Sets: some add, others list all that there is, over all groups at one revision.
+//! The set workload: some clients add elements, and others list a whole set across all groups at one revision.
 
 use caucus_history::history::Type;
 use caucus_tests::kv::encoded;
@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use crate::client::{Client, read_value};
 use crate::scene::Scene;
 
-/// So many values belong to a set; then there is another one.
+/// The number of values after which the workload starts a new set.
 const ERA: u64 = 2000;
-/// Parts of a set, in as many groups as that makes.
+/// The number of directories per set, which spread the set over the groups.
 const PARTS: u64 = 5;
 
 fn prefix(era: u64) -> String {
@@ -26,7 +26,7 @@ pub(super) fn add(scene: &Scene, number: u64) {
         let (set, part) = (prefix(value / ERA), random.below(PARTS));
         let key = format!("{set}{part}/element{value}");
         client.run(Vec::new(), vec![json!(["w", key, value])]);
-        // Others do more of interest, and sets get long.
+        // Throttle: the other workloads are more informative, and sets grow large.
         (0..5).for_each(|_| pause());
     }
 }
@@ -51,7 +51,7 @@ pub(super) fn look(scene: &Scene, number: u64) {
         match answer.ok().filter(|answer| answer.status == 200) {
             Some(answer) => {
                 let page = answer.json();
-                assert!(page["cursor"].is_null(), "a set fits a page");
+                assert!(page["cursor"].is_null(), "a set fits in one page");
                 let (items, revision) = (items(&page["items"]), page["revision"].as_u64());
                 let all = json!({"prefix": prefix, "items": items});
                 scene.recorder.say_at(Type::Ok, &by, "list", all, revision);
@@ -62,7 +62,7 @@ pub(super) fn look(scene: &Scene, number: u64) {
     }
 }
 
-/// Keys with their values and revisions.
+/// Returns the key, value and revision of each item.
 pub(super) fn items(items: &Value) -> Vec<Value> {
     let items = items.as_array().expect("items").iter();
     items

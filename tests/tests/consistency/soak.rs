@@ -1,8 +1,10 @@
-//! The same for hours, with fresh seeds and any mix of faults: `tests/soak` runs it. By itself it does one seed, for
-//! who wants to see a run again.
+//! The soak test, which `tests/soak` runs for hours with fresh seeds and any mix of faults. By default it runs one
+//! seed, which is useful to reproduce a run.
 //!
-//! `SOAK_SECONDS`: so long. `SOAK_SEED`: the first seed; each run has the next one. `SOAK_FAULTS`: only these, by name.
-//! `SOAK_REPORT`: where to write what was done, a line of JSON.
+//! - `SOAK_SECONDS`: the duration.
+//! - `SOAK_SEED`: the first seed. Each run uses the next seed.
+//! - `SOAK_FAULTS`: the names of the only faults to inject.
+//! - `SOAK_REPORT`: the file for the summary, which is one line of JSON.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -15,14 +17,14 @@ use serde_json::json;
 use crate::nemesis::Fault;
 use crate::{RUN, run};
 
-/// Faults of a run.
+/// The number of fault kinds per run.
 const MIX: usize = 4;
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// The faults of a seed.
+/// Returns the faults for a seed.
 fn mix(seed: u64) -> Vec<Fault> {
     if let Ok(names) = std::env::var("SOAK_FAULTS") {
         let named = |fault: &Fault| names.split(',').any(|name| name == fault.name());
@@ -36,7 +38,7 @@ fn mix(seed: u64) -> Vec<Fault> {
 }
 
 #[test]
-#[ignore = "takes as long as it is told to"]
+#[ignore = "runs for SOAK_SECONDS"]
 fn soak() {
     let time = Duration::from_secs(number("SOAK_SECONDS").unwrap_or(1));
     let first = number("SOAK_SEED").unwrap_or(1000);
@@ -62,7 +64,7 @@ fn soak() {
     });
     eprintln!("{report}");
     if let Ok(file) = std::env::var("SOAK_REPORT") {
-        std::fs::write(file, format!("{report}\n")).expect("the report can be written");
+        std::fs::write(file, format!("{report}\n")).expect("failed to write the report");
     }
     assert!(failed.is_empty(), "seeds that failed: {failed:?}");
 }

@@ -1,5 +1,6 @@
-//! Three nodes with four groups become six with twelve, and three others with four in the end. Nodes are killed on the way, and
-//! all that was held at the beginning is held at the end.
+//! A cluster grows from three nodes and four groups to six nodes and twelve groups, then shrinks to three different
+//! nodes and four groups. Nodes are killed along the way, and every lock and lease held at the start must still be held
+//! at the end.
 
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{Scope, ScopedJoinHandle};
@@ -17,16 +18,16 @@ use crate::nemesis::{Fault, Nemesis};
 use crate::scene::Scene;
 
 const SEED: u64 = 7;
-/// As many as there are at first.
+/// The number of nodes that join, which equals the initial number of nodes.
 const COME: u32 = 3;
 const GROUPS: u32 = 4;
 const MORE_GROUPS: u32 = 8;
 const LEASES: usize = 1000;
-/// Longer than a busy machine leaves a client without an answer.
+/// The lease TTL. It exceeds the response delays that a busy machine causes.
 const TTL_S: u64 = 60;
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(5);
 
-/// Runs a command of an operator.
+/// Runs an operator command.
 fn operate(servers: &Servers, words: &str) -> Finished {
     run_at(&servers.endpoints(), &format!("{words} -o json"))
 }
@@ -42,7 +43,7 @@ fn all_nodes_and_some_groups_are_replaced() {
             let (over, keeper) = held.keep(scope, scene);
             let done = travel(nemesis);
             drop(over);
-            keeper.join().expect("everything lives on");
+            keeper.join().expect("all leases survive");
             held.check(scene);
             done
         })
@@ -55,7 +56,7 @@ fn travel(nemesis: &mut Nemesis<'_>) -> Vec<Fault> {
         nemesis.strike(Fault::Kill);
         done.push(Fault::Kill);
     };
-    nemesis.go_on("work before anything changes", 100);
+    nemesis.go_on("progress before the first change", 100);
     for _ in 0..COME {
         nemesis.servers.join();
         nemesis.scene.set_members(nemesis.servers.nodes());
@@ -67,13 +68,13 @@ fn travel(nemesis: &mut Nemesis<'_>) -> Vec<Fault> {
     for leaves in 1..=COME {
         let replace = format!("node replace {leaves} --with {}", leaves + COME);
         operate(nemesis.servers, &replace).succeeds();
-        // While its replicas go.
+        // Kill a node while the leaving node's replicas are moving.
         strike(nemesis);
-        // Who is about to leave hears of nothing more.
+        // Stop sending requests to the leaving node, which no longer receives updates.
         nemesis.scene.set_members(leaves + 1..=2 * COME);
         operate(nemesis.servers, &format!("{replace} --wait")).succeeds();
         nemesis.servers.dismiss_first();
-        nemesis.go_on("work without one of the first nodes", 100);
+        nemesis.go_on("progress without one of the initial nodes", 100);
     }
     for group in 1..=MORE_GROUPS {
         operate(nemesis.servers, &format!("group remove {group}")).succeeds();
@@ -83,13 +84,13 @@ fn travel(nemesis: &mut Nemesis<'_>) -> Vec<Fault> {
         operate(nemesis.servers, &format!("group remove {group} --wait")).succeeds();
     }
     await_rest(nemesis.servers, GROUPS);
-    nemesis.go_on("work after the trip", 100);
+    nemesis.go_on("progress after the last change", 100);
     done
 }
 
-/// Lets a new cluster have so many groups.
+/// Grows a new cluster to `groups` groups.
 fn grow(servers: &Servers, groups: u32) {
-    wait_until("the cluster to use all that its nodes can", LIMIT, || {
+    wait_until("the format level upgrade", LIMIT, || {
         operate(servers, "cluster upgrade").code == Some(0)
     });
     let first = operate(servers, "group list").json();
@@ -101,9 +102,9 @@ fn grow(servers: &Servers, groups: u32) {
     await_rest(servers, groups);
 }
 
-/// Waits until there are so many groups, all of them have vnodes, and nothing moves.
+/// Waits until there are `groups` groups, each owns vnodes, and no move is planned or in progress.
 fn await_rest(servers: &Servers, groups: u32) {
-    wait_until("the ring to come to rest", 4 * LIMIT, || {
+    wait_until("rebalancing to finish", 4 * LIMIT, || {
         let (plan, now) = (
             operate(servers, "rebalance plan"),
             operate(servers, "rebalance"),
@@ -122,7 +123,7 @@ fn await_rest(servers: &Servers, groups: u32) {
     });
 }
 
-/// A lock, and leases with a key each, in all groups.
+/// A lock, and leases with one key each, spread over all groups.
 struct Held {
     lock: Value,
     leases: Vec<String>,
@@ -145,9 +146,9 @@ impl Held {
             let target = format!("{}?lease={lease}", kv::path(&key(number)));
             let headers = [("content-type", "application/json")];
             let put = client.request("PUT", &target, &headers, b"1");
-            assert_eq!(put.expect("an answer").status, 201);
+            assert_eq!(put.expect("the node responds").status, 201);
             held.leases.push(lease);
-            // A busy machine needs longer for all of them than the first one lives.
+            // On a busy machine, granting all leases takes longer than the first lease's TTL.
             if number % 100 == 99 {
                 held.keep_once(scene, &mut nodes);
             }
@@ -155,21 +156,21 @@ impl Held {
         held
     }
 
-    /// Gives all of it its time again; panics if some of it has ended.
+    /// Renews the lock and all leases. Panics if any of them has expired.
     fn keep_once(&self, scene: &Scene, nodes: &mut [Client]) {
         let lock = self.lock["lease"].as_str().expect("a lease");
         let leases = self.leases.iter().map(|lease| &**lease);
         let all: Vec<&str> = leases.chain([lock]).collect();
         let mut at = 0;
-        let kept = wait_for("leases to be kept alive", LIMIT, || {
+        let kept = wait_for("the leases to be renewed", LIMIT, || {
             at += 1;
             keep_alive(&mut nodes[scene.member(at)], &all)
         });
         let gone = kept.iter().filter(|one| one["ttl"] == json!(0)).count();
-        assert_eq!((kept.len(), gone), (all.len(), 0), "leases that have ended");
+        assert_eq!((kept.len(), gone), (all.len(), 0), "leases have expired");
     }
 
-    /// Keeps all of it alive until the sender is dropped.
+    /// Renews the lock and all leases until the returned sender is dropped.
     fn keep<'s>(
         &'s self,
         scope: &'s Scope<'s, '_>,
@@ -190,7 +191,7 @@ impl Held {
         let shown = client.get("/v1/locks/trip").done();
         assert_eq!(shown["holders"][0]["token"], self.lock["token"]);
         for (number, lease) in self.leases.iter().enumerate() {
-            let record = kv::get(client, &key(number)).expect("a key that is kept");
+            let record = kv::get(client, &key(number)).expect("the key of a renewed lease exists");
             assert_eq!(record["lease"], json!(lease));
         }
     }

@@ -1,4 +1,4 @@
-//! Watchers that come back at another node whenever their stream ends.
+//! Watchers that reconnect to another node whenever their stream ends.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::scene::Scene;
 
-/// Writes down what is told, from the first revision to the one that `until` says at last.
+/// Records the received events from the first revision up to the revision that is eventually stored in `until`.
 pub(super) fn watch(scene: &Scene, number: usize, prefix: &str, until: &AtomicU64) {
     let name = format!("watcher-{number}");
     let mut last = None;
@@ -44,7 +44,7 @@ pub(super) fn watch(scene: &Scene, number: usize, prefix: &str, until: &AtomicU6
     }
 }
 
-/// What the history has of the keys that are watched: of others not all writes are written down.
+/// Narrows a watched prefix to the keys whose writes are all recorded in the history.
 fn written(prefix: &str) -> &str {
     match prefix {
         "/" => "/p/",
@@ -52,7 +52,7 @@ fn written(prefix: &str) -> &str {
     }
 }
 
-/// Lists are checked by those who read them.
+/// Returns the register events of a message. Lists are checked through their reads instead.
 fn registers(message: &Value) -> Vec<Value> {
     let changes = message["changes"].as_array().into_iter().flatten();
     let changes = changes.filter(|change| {

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{block_on, caucus, run, sdk};
 
-/// Longer than the test, so that no request fails over by its timeout.
+/// A timeout that is longer than the test, so that no request fails over by timing out.
 const NO_TIMEOUT: &str = "--timeout 600";
 const TTL: Duration = Duration::from_secs(10);
 
@@ -70,7 +70,7 @@ fn locks_watches_and_writes_survive_a_frozen_node() {
 
         process::send(cluster.pid(1), Signal::CONT);
         cluster.await_ready(1);
-        lock.release().await.expect("the lock was held");
+        lock.release().await.expect("failed to release the lock");
     });
     assert_eq!(run(&cluster, "kv get /frozen/count"), "1");
     assert_eq!(watch.stdout().matches("/frozen/count").count(), 1);
@@ -84,7 +84,7 @@ fn locks_watches_and_writes_survive_a_frozen_node() {
 /// An HTTP server that records the writes that it receives.
 #[derive(Default)]
 struct Mock {
-    /// The server freezes when it receives a write.
+    /// Whether the server freezes when it receives a write.
     freezes: bool,
     is_frozen: AtomicBool,
     probes: AtomicUsize,
@@ -126,7 +126,7 @@ impl Mock {
                 .find_map(|line| line.strip_prefix("idempotency-key: "));
             self.writes
                 .lock()
-                .expect("no panic")
+                .expect("the mutex is not poisoned")
                 .push(key.map(str::to_owned));
             self.is_frozen.store(self.freezes, Ordering::SeqCst);
         }
@@ -142,11 +142,14 @@ impl Mock {
     }
 
     fn writes(&self) -> Vec<Option<String>> {
-        self.writes.lock().expect("no panic").clone()
+        self.writes
+            .lock()
+            .expect("the mutex is not poisoned")
+            .clone()
     }
 }
 
-/// A client whose first endpoint freezes after it has received a write.
+/// Returns a client whose first endpoint freezes after it receives a write, and both mocks.
 async fn mocks(timeout: Duration) -> (Client, Arc<Mock>, Arc<Mock>) {
     let ((frozen, first), (healthy, second)) = (Mock::start(true).await, Mock::start(false).await);
     let endpoints = Endpoints::new(&[first, second], timeout).expect("addresses");
@@ -154,10 +157,10 @@ async fn mocks(timeout: Duration) -> (Client, Arc<Mock>, Arc<Mock>) {
 }
 
 #[test]
-fn a_sent_write_is_repeated_only_with_an_idempotency_key() {
+fn sent_write_is_retried_only_with_an_idempotency_key() {
     let without_key = async {
         let (client, frozen, healthy) = mocks(Duration::from_secs(5)).await;
-        client.lease(TTL).await.expect_err("an unknown outcome");
+        client.lease(TTL).await.expect_err("the outcome is unknown");
         assert_eq!((frozen.writes(), healthy.writes()), (vec![None], vec![]));
         client.lease(TTL).await.expect("the next write fails over");
     };
@@ -171,7 +174,7 @@ fn a_sent_write_is_repeated_only_with_an_idempotency_key() {
     let lock = async {
         let (client, frozen, healthy) = mocks(10 * LIMIT).await;
         let lock = tokio::spawn(client.lock("a").wait(LIMIT).acquire()).await;
-        lock.expect("no panic").expect("a failover");
+        lock.expect("the task panicked").expect("a failover");
         assert!(matches!(healthy.writes()[..], [Some(_)]));
         assert_ne!(frozen.writes(), healthy.writes());
     };

@@ -3,7 +3,7 @@
 use caucus_tests::process::{Finished, command, finish, run_at};
 use caucus_tests::{Cluster, Options};
 
-/// Runs a command with variables, which are `NAME=VALUE` without the prefix `CAUCUS_`.
+/// Runs a command with environment variables, given as `NAME=VALUE` without the `CAUCUS_` prefix.
 fn run_with(variables: &[&str], words: &str) -> Finished {
     let mut command = command(words);
     for variable in variables {

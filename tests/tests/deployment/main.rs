@@ -1,4 +1,4 @@
-//! Caucus as it is installed: what systemd is told, the package, what shells know, and the manifests.
+//! Deployment artifacts: the systemd integration, the Debian package, shell completions and the manifests.
 
 mod manifests;
 mod package;
@@ -20,20 +20,20 @@ fn text(path: &Path) -> String {
 }
 
 fn plain(path: &Path) -> &str {
-    path.to_str().expect("a plain path")
+    path.to_str().expect("the path is valid UTF-8")
 }
 
-/// Whether all of them are here; says so if not.
+/// Whether all programs are installed. Reports a skip otherwise.
 fn are_here(programs: &[&str]) -> bool {
     let is_missing = |name: &&&str| Command::new(name).arg("--version").output().is_err();
     let missing = programs.iter().find(is_missing);
     if let Some(name) = missing {
-        say_skipped(&format!("there is no {name}"));
+        say_skipped(&format!("{name} is not installed"));
     }
     missing.is_none()
 }
 
-/// A cluster of one, or the first node of three.
+/// Returns the configuration of a single-node cluster, or of the first of three nodes.
 fn config(data: &Path, port: u16, founders: u16) -> String {
     let peer = |id| {
         format!(
@@ -57,13 +57,13 @@ fn is_ready(port: u16) -> bool {
 }
 
 #[test]
-fn shells_complete_and_each_command_has_a_page() {
+fn shell_completion_and_man_pages_are_generated() {
     let complete = "source <(\"$0\" completions bash); COMP_WORDS=(caucus kv hi) COMP_CWORD=2; \
                     _caucus caucus hi kv; echo \"${COMPREPLY[@]}\"";
     let mut bash = Command::new("bash");
     let completed = finish(bash.args(["-c", complete]).arg(shipped())).succeeds();
     assert_eq!(completed.trim(), "history");
-    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = tempfile::tempdir().expect("failed to create a temporary directory");
     run(&["man", plain(dir.path())]).succeeds();
     let page = text(&dir.path().join("caucus-kv-history.1"));
     assert!(page.contains("caucus kv history /config/limit"), "{page}");

@@ -1,5 +1,5 @@
-//! What `docker compose` and Kubernetes are told. `tests/bench/lint` compares its form with their schemas; here is what they
-//! can't know.
+//! The Docker Compose and Kubernetes manifests. `tests/bench/lint` validates them against their schemas; these tests
+//! check what a schema cannot.
 
 use std::process::Command;
 
@@ -13,21 +13,23 @@ fn read(path: &str) -> Value {
     read.unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// The items of a list, or the fields of an object.
+/// Returns the items of a list or the values of an object.
 fn items(value: &Value) -> Vec<&Value> {
     match value {
         Value::Array(items) => items.iter().collect(),
         Value::Object(fields) => fields.values().collect(),
-        other => panic!("neither list nor object: {other}"),
+        other => panic!("not a list or an object: {other}"),
     }
 }
 
 fn word(value: &Value) -> &str {
-    value.as_str().unwrap_or_else(|| panic!("no text: {value}"))
+    value
+        .as_str()
+        .unwrap_or_else(|| panic!("not a string: {value}"))
 }
 
 #[test]
-fn nodes_understand_what_compose_tells_them() {
+fn compose_node_settings_are_valid() {
     let compose = read("docker/compose.yml");
     let services = items(&compose["services"]).into_iter();
     let nodes: Vec<&Value> = services.filter(|it| it["image"] == "caucus").collect();
@@ -40,11 +42,11 @@ fn nodes_understand_what_compose_tells_them() {
     }
 }
 
-/// Prometheus finds its files where compose puts them, and they are right.
+/// Prometheus finds its files where Compose mounts them, and the files are valid.
 #[test]
-fn compose_brings_files_that_are_there() {
+fn compose_mounts_existing_files() {
     let compose = read("docker/compose.yml");
-    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut brought = 0;
     for service in items(&compose["services"]) {
         for volume in items(&service["volumes"]) {
@@ -59,7 +61,7 @@ fn compose_brings_files_that_are_there() {
             brought += 1;
             if let Some(name) = place.strip_prefix("/etc/prometheus/") {
                 let name = name.trim_end_matches(":ro");
-                std::fs::copy(file, dir.path().join(name)).expect("it can be written");
+                std::fs::copy(file, dir.path().join(name)).expect("failed to copy the file");
             }
         }
     }
@@ -71,7 +73,7 @@ fn compose_brings_files_that_are_there() {
     }
 }
 
-/// The value of a variable in a pod, with those before it filled in.
+/// Returns the value of an environment variable in a pod, with references to earlier variables expanded.
 fn value(variable: &Value, pod: u32, before: &[(String, String)]) -> String {
     if variable["valueFrom"]["resourceFieldRef"]["resource"] == "requests.memory" {
         let container = container();
@@ -85,7 +87,7 @@ fn value(variable: &Value, pod: u32, before: &[(String, String)]) -> String {
         Some("metadata.namespace") => "default".to_owned(),
         Some("metadata.labels['apps.kubernetes.io/pod-index']") => pod.to_string(),
         Some("metadata.labels['topology.kubernetes.io/zone']") => String::new(),
-        Some(other) => panic!("{other} is nothing that a pod is told"),
+        Some(other) => panic!("unsupported downward API field {other}"),
         None => {
             let fill = |text: String, (name, value): &(String, String)| {
                 text.replace(&format!("$({name})"), value)
@@ -101,7 +103,7 @@ fn container() -> Value {
     read("kubernetes/statefulset.yaml")["spec"]["template"]["spec"]["containers"][0].take()
 }
 
-/// The environment that the StatefulSet gives a pod.
+/// Returns the environment that the StatefulSet gives a pod.
 pub(super) fn pod_environment(pod: u32) -> Vec<(String, String)> {
     let mut variables: Vec<(String, String)> = Vec::new();
     for variable in items(&container()["env"]) {
@@ -114,7 +116,7 @@ pub(super) fn pod_environment(pod: u32) -> Vec<(String, String)> {
 fn pod_config(pod: u32) -> toml::Table {
     let checked = finish(command("config check").envs(pod_environment(pod)));
     assert_eq!(checked.stderr, "");
-    checked.succeeds().parse().expect("it is TOML")
+    checked.succeeds().parse().expect("the output is TOML")
 }
 
 #[test]
@@ -130,7 +132,7 @@ fn production_configurations_set_a_retention() {
     let pod = pod_config(1);
     assert_eq!(pod["node"]["memory_bytes"].as_integer(), Some(512 << 20));
     let package = text(&deployed("systemd/caucus.toml"));
-    let package: toml::Table = package.parse().expect("it is TOML");
+    let package: toml::Table = package.parse().expect("the file is TOML");
     for config in [pod, package] {
         assert_eq!(config["history"]["keep_seconds"].as_integer(), Some(14_400));
     }
@@ -172,7 +174,7 @@ fn the_image_and_the_package_install_root_certificates() {
 }
 
 #[test]
-fn the_kustomization_has_all_files_and_this_release() {
+fn kustomization_lists_all_files_and_this_release() {
     let kustomization = read("kubernetes/kustomization.yaml");
     let mut named: Vec<&str> = items(&kustomization["resources"])
         .into_iter()
@@ -180,9 +182,11 @@ fn the_kustomization_has_all_files_and_this_release() {
         .collect();
     named.push("kustomization.yaml");
     named.sort_unstable();
-    let files = std::fs::read_dir(deployed("kubernetes")).expect("it is there");
+    let files = std::fs::read_dir(deployed("kubernetes")).expect("the directory exists");
     let files = files.map(|file| file.expect("a file").file_name().into_string());
-    let mut files: Vec<String> = files.map(|name| name.expect("a plain name")).collect();
+    let mut files: Vec<String> = files
+        .map(|name| name.expect("the file name is valid UTF-8"))
+        .collect();
     files.sort_unstable();
     assert_eq!(files, named);
     assert_eq!(

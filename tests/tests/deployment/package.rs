@@ -1,4 +1,4 @@
-//! The package, from its first installation to the end.
+//! The lifecycle of the Debian package: install, upgrade, remove and purge.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -13,23 +13,23 @@ use tempfile::TempDir;
 
 use super::{are_here, config, deployed, is_ready, plain, text};
 
-/// A scratch root isn't a machine: nothing in it can be run, it has no other packages, and it needn't be root's.
+/// The dpkg flags for a scratch root, which cannot run programs, has no other packages and need not belong to root.
 const DPKG: &str =
     "--force-script-chrootless --force-depends --force-not-root --force-bad-path --log=/dev/null";
 
-/// A machine on which packages are installed, as far as dpkg can tell.
+/// A scratch root directory in which dpkg installs packages.
 struct Machine {
     dir: TempDir,
 }
 
 impl Machine {
     fn new() -> Machine {
-        let dir = tempfile::tempdir().expect("a temporary directory");
+        let dir = tempfile::tempdir().expect("failed to create a temporary directory");
         let database = dir.path().join("root/var/lib/dpkg");
         for name in ["info", "updates"] {
-            std::fs::create_dir_all(database.join(name)).expect("it can be written");
+            std::fs::create_dir_all(database.join(name)).expect("failed to create the directory");
         }
-        std::fs::write(database.join("status"), "").expect("it can be written");
+        std::fs::write(database.join("status"), "").expect("failed to write the status file");
         Machine { dir }
     }
 
@@ -43,18 +43,20 @@ impl Machine {
         finish(dpkg.args(DPKG.split(' ')).args(words)).succeeds()
     }
 
-    /// The package, and the same as an older release.
+    /// Builds the package and a copy with an older version. Returns the old and the new package.
     fn packages(&self) -> (PathBuf, PathBuf) {
         let dir = self.dir.path();
         let slim = dir.join("caucus");
         let mut strip = Command::new("strip");
         finish(strip.arg("-o").args([&slim, &shipped()])).succeeds();
         let mut assemble = Command::new(deployed("local/lib/assemble.sh"));
-        // The form of what is shipped takes most of a minute.
+        // The release compression would take most of a minute.
         assemble.env("DPKG_DEB_COMPRESSOR_TYPE", "none");
         finish(assemble.args([slim.as_path(), dir])).succeeds();
         let version = env!("CARGO_PKG_VERSION");
-        let found = std::fs::read_dir(dir).expect("it is there").flatten();
+        let found = std::fs::read_dir(dir)
+            .expect("the directory exists")
+            .flatten();
         let mut found = found.map(|entry| entry.path());
         let is_package = |path: &PathBuf| path.extension().is_some_and(|end| end == "deb");
         let new = found.find(is_package).expect("a package");
@@ -64,7 +66,8 @@ impl Machine {
         let control = text(&tree.join("DEBIAN/control"));
         let older = control.replace(&format!("Version: {version}"), "Version: 0.0.1");
         assert_ne!(control, older);
-        std::fs::write(tree.join("DEBIAN/control"), older).expect("it can be written");
+        std::fs::write(tree.join("DEBIAN/control"), older)
+            .expect("failed to write the control file");
         deb(&[
             "-Znone",
             "--root-owner-group",
@@ -75,7 +78,7 @@ impl Machine {
         (old, new)
     }
 
-    /// Starts the service as its unit says, below the scratch root; it has ended when `and` returns.
+    /// Starts the service in the scratch root with its unit's command line, calls `and`, and stops the service.
     fn serve(&self, port: u16, and: impl FnOnce(&mut Client)) {
         let unit = text(&self.at("usr/lib/systemd/system/caucus.service"));
         let start = unit
@@ -97,7 +100,7 @@ impl Machine {
     }
 }
 
-/// The commented lines of the example that are configuration, not talk.
+/// Uncomments the lines of the example that are settings rather than prose.
 fn uncommented(example: &str) -> String {
     let lines = example.lines().map(|line| match line.strip_prefix('#') {
         Some(field) if !field.starts_with(' ') || field.starts_with("    {") => field,
@@ -117,7 +120,7 @@ fn the_package_keeps_configuration_and_data() {
     let file = machine.at("etc/caucus/caucus.toml");
     let example = text(&file);
     let whole = machine.dir.path().join("whole.toml");
-    std::fs::write(&whole, uncommented(&example)).expect("it can be written");
+    std::fs::write(&whole, uncommented(&example)).expect("failed to write the configuration file");
     run(&["config", "check", "--config", plain(&whole)]).succeeds();
     assert!(text(&machine.at("etc/passwd")).contains("caucus:"));
     let examined = [
@@ -128,12 +131,15 @@ fn the_package_keeps_configuration_and_data() {
 
     let port = ports::free_base(1);
     let (data, value) = (machine.at("var/lib/caucus"), json!("kept"));
-    std::fs::write(&file, config(&data, port, 1)).expect("it can be written");
+    std::fs::write(&file, config(&data, port, 1)).expect("failed to write the configuration file");
     machine.serve(port, |client| _ = kv::put(client, "/a", &value));
     machine.dpkg(&["--install", plain(&new)]);
     assert_eq!(text(&file), config(&data, port, 1));
     machine.serve(port, |client| {
-        assert_eq!(kv::get(client, "/a").expect("it was there")["value"], value);
+        assert_eq!(
+            kv::get(client, "/a").expect("the key survives the upgrade")["value"],
+            value
+        );
     });
 
     machine.dpkg(&["--remove", "caucus"]);

@@ -29,7 +29,7 @@ impl Pods {
         let mut pods = Pods {
             running: [None, None, None],
             base: ports::free_base(3),
-            dir: tempfile::tempdir().expect("a temporary directory"),
+            dir: tempfile::tempdir().expect("failed to create a temporary directory"),
         };
         pods.start_all();
         pods.await_members(&[1, 2, 3]);
@@ -49,7 +49,7 @@ impl Pods {
         self.dir.path().join(format!("data-caucus-{pod}"))
     }
 
-    /// Replaces the manifest's addresses by loopback addresses.
+    /// Replaces the manifest's addresses with loopback addresses.
     fn on_loopback(&self, pod: u16, mut value: String) -> String {
         let address = |pod, offset| format!("127.0.0.1:{}", self.port(pod) + offset);
         for offset in 0..3 {
@@ -109,7 +109,7 @@ impl Pods {
 
     fn lose_volume(&mut self, pod: u16) {
         self.kill(pod);
-        std::fs::remove_dir_all(self.volume(pod)).expect("the volume is unused");
+        std::fs::remove_dir_all(self.volume(pod)).expect("failed to remove the volume");
     }
 
     fn change_all_addresses(&mut self) {
@@ -150,7 +150,7 @@ fn a_cluster_starts_after_all_addresses_have_changed() {
 fn pods_that_lose_their_volumes_in_turn_replace_their_nodes() {
     let mut pods = Pods::create();
     pods.lose_volume(2);
-    // Without the option the node is refused, and leaves an identity with the refused number.
+    // Without the option, the node is rejected and leaves an identity file with the rejected id.
     let mut refused = pods.spawn(2, "--set cluster.rejoin_after_data_loss=false");
     assert_eq!(refused.wait(LIMIT), Some(2), "{}", refused.stderr());
     pods.start(2);
@@ -160,12 +160,12 @@ fn pods_that_lose_their_volumes_in_turn_replace_their_nodes() {
     pods.start(3);
     pods.await_members(&[1, 4, 5]);
 
-    // Neither of the other pods holds its original replica any more, which must not look like a new cluster.
+    // Neither of the other pods still has its original replica. This must not be mistaken for a new cluster.
     pods.lose_volume(1);
     pods.start(1);
     pods.await_members(&[4, 5, 6]);
 
-    // The nodes keep their new numbers, and find each other although `initial_placement` names none of these numbers.
+    // The nodes keep their new ids and find each other, although `initial_placement` lists none of these ids.
     pods.change_all_addresses();
     pods.assert_serves();
     pods.await_members(&[4, 5, 6]);

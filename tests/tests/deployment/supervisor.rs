@@ -1,4 +1,4 @@
-//! What systemd hears, and what it reads.
+//! The systemd integration: service notifications and the unit file.
 
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use super::{are_here, config, deployed, is_ready, plain, text};
 
-/// A node, and the place where systemd would hear of it.
+/// A node and the socket on which systemd would receive its notifications.
 struct Notifying {
     port: u16,
     node: Process,
@@ -21,11 +21,11 @@ struct Notifying {
 
 impl Notifying {
     fn start(founders: u16) -> Notifying {
-        let dir = tempfile::tempdir().expect("a temporary directory");
+        let dir = tempfile::tempdir().expect("failed to create a temporary directory");
         let port = ports::free_base(founders.into());
         let file = dir.path().join("caucus.toml");
         let config = config(&dir.path().join("data"), port, founders);
-        std::fs::write(&file, config).expect("it can be written");
+        std::fs::write(&file, config).expect("failed to write the configuration file");
         let socket = dir.path().join("notify");
         let heard = UnixDatagram::bind(&socket).expect("a socket");
         heard.set_read_timeout(Some(LIMIT)).expect("a limit");
@@ -43,13 +43,16 @@ impl Notifying {
 
     fn next(&self) -> String {
         let mut message = [0; 256];
-        let length = self.heard.recv(&mut message).expect("a message in time");
+        let length = self
+            .heard
+            .recv(&mut message)
+            .expect("timed out waiting for a notification");
         String::from_utf8_lossy(&message[..length])
             .trim()
             .to_owned()
     }
 
-    /// The next message that is no sign of life.
+    /// Returns the next notification that is not a watchdog keepalive.
     fn news(&self) -> String {
         loop {
             match self.next() {
@@ -67,7 +70,7 @@ impl Notifying {
 }
 
 #[test]
-fn systemd_hears_when_a_node_serves_lives_and_stops() {
+fn node_notifies_systemd_of_readiness_liveness_and_shutdown() {
     let node = Notifying::start(1);
     assert_eq!(node.news(), "READY=1");
     assert!(is_ready(node.port));
@@ -76,7 +79,7 @@ fn systemd_hears_when_a_node_serves_lives_and_stops() {
 }
 
 #[test]
-fn a_node_without_its_cluster_lives_and_is_not_ready() {
+fn node_without_peers_is_live_but_not_ready() {
     let node = Notifying::start(3);
     for _ in 0..10 {
         assert_eq!(node.next(), "WATCHDOG=1");
@@ -86,16 +89,16 @@ fn a_node_without_its_cluster_lives_and_is_not_ready() {
 }
 
 #[test]
-fn the_unit_is_one_that_systemd_understands() {
+fn unit_file_passes_systemd_verification() {
     if !are_here(&["systemd-analyze"]) {
         return;
     }
-    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = tempfile::tempdir().expect("failed to create a temporary directory");
     let unit = text(&deployed("systemd/caucus.service"));
-    // It has to be there for the check.
+    // The verification requires the binary to exist.
     let unit = unit.replace("=/usr/bin/caucus ", &format!("={} ", shipped().display()));
     let file = dir.path().join("caucus.service");
-    std::fs::write(&file, unit).expect("it can be written");
+    std::fs::write(&file, unit).expect("failed to write the unit file");
     let mut verify = Command::new("systemd-analyze");
     let verify = verify.args(["verify", "--man=no", "--recursive-errors=no"]);
     let verified = finish(verify.arg(&file));

@@ -24,7 +24,7 @@ fn the_kubernetes_workload_measures_every_objective_and_protects_existing_keys()
     }
     let samples = |index: usize| objectives[index]["samples"].as_u64().expect("a count");
     assert_eq!(samples(1), 3 * samples(0), "one event per API server");
-    // The list can fall between the deletion of a pod and the creation of its successor.
+    // The list can run between the deletion of a pod and the creation of its successor.
     let pods = report["pods_listed"].as_u64().expect("a count");
     assert!((298..=300).contains(&pods), "{pods}");
     let held = objectives.iter().all(|one| one["verdict"] == "held");

@@ -1,5 +1,4 @@
-//! Leases, locks and elections as etcd's clients have them: `etcdctl`, unmodified, and the services `v3lock` and
-//! `v3election`.
+//! etcd's leases, locks and elections, through an unmodified `etcdctl` and the `v3lock` and `v3election` services.
 
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
@@ -26,7 +25,7 @@ use super::{node, run};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// An `etcdctl` that goes on.
+/// Starts `etcdctl` in the background.
 fn begin(cluster: &Cluster, all: &str, name: &str, args: &[&str]) -> Process {
     let mut command = Command::new(ETCDCTL);
     command
@@ -80,15 +79,15 @@ fn etcdctl_locks_and_elects() {
         return;
     };
     let ctl = |args: &[&str]| etcdctl(&all, args, "");
-    // A command under a lock.
+    // Run a command while holding a lock.
     let said = ctl(&["lock", "mine", "--", "sh", "-c", "echo $ETCD_LOCK_KEY"]);
     assert!(said.starts_with("mine/"), "{said}");
     let mut first = begin(&cluster, &all, "lock-1", &["lock", "mine"]);
-    wait_until("it has the lock", LIMIT, || {
+    wait_until("the first client to acquire the lock", LIMIT, || {
         first.stdout().starts_with("mine/")
     });
     let second = begin(&cluster, &all, "lock-2", &["lock", "mine"]);
-    wait_until("another one waits", LIMIT, || {
+    wait_until("the second client to be queued", LIMIT, || {
         ctl(&["get", "--prefix", "mine/", "--keys-only"])
             .matches("mine/")
             .count()
@@ -97,19 +96,25 @@ fn etcdctl_locks_and_elects() {
     assert_eq!(second.stdout(), "");
     first.signal(Signal::INT);
     assert!(first.wait(LIMIT).is_some());
-    wait_until("the next has it", LIMIT, || {
+    wait_until("the second client to acquire the lock", LIMIT, || {
         second.stdout().starts_with("mine/")
     });
     let mut leads = begin(&cluster, &all, "elect-1", &["elect", "boss", "one"]);
-    wait_until("the first leads", LIMIT, || leads.stdout().contains("one"));
+    wait_until("the first candidate to be elected", LIMIT, || {
+        leads.stdout().contains("one")
+    });
     let waits = begin(&cluster, &all, "elect-2", &["elect", "boss", "two"]);
     let listens = begin(&cluster, &all, "elect-3", &["elect", "-l", "boss"]);
-    wait_until("it is seen", LIMIT, || listens.stdout().contains("one"));
+    wait_until("the observer to see the first leader", LIMIT, || {
+        listens.stdout().contains("one")
+    });
     assert_eq!(waits.stdout(), "");
     leads.signal(Signal::INT);
     assert!(leads.wait(LIMIT).is_some());
-    wait_until("the second leads", LIMIT, || waits.stdout().contains("two"));
-    wait_until("that is seen, too", LIMIT, || {
+    wait_until("the second candidate to be elected", LIMIT, || {
+        waits.stdout().contains("two")
+    });
+    wait_until("the observer to see the second leader", LIMIT, || {
         listens.stdout().contains("two")
     });
 }
@@ -118,7 +123,7 @@ fn lease(cluster: &Cluster, ttl: u64) -> i64 {
     let body = json!({ "TTL": ttl }).to_string();
     let granted =
         Client::new(&cluster.address(1)).request("POST", "/v3/lease/grant", &[], body.as_bytes());
-    let granted = granted.expect("an answer").json();
+    let granted = granted.expect("the node responds").json();
     let id = granted["ID"].as_str().expect("an id");
     id.parse().expect("a number")
 }
@@ -131,7 +136,7 @@ async fn lock_at(
 }
 
 #[test]
-fn the_lock_service() {
+fn lock_service_grants_queues_and_releases() {
     let cluster = Cluster::start(Options::nodes(3));
     let (one, two) = (lease(&cluster, 60), lease(&cluster, 60));
     let ask = |lease| LockRequest {
@@ -142,9 +147,17 @@ fn the_lock_service() {
         let (address, ask) = (cluster.address(at), ask(lease));
         run(async move { lock_at(&address, ask).await })
     };
-    let first = lock(1, one).expect("the lock").into_inner();
+    let first = lock(1, one)
+        .expect("failed to acquire the lock")
+        .into_inner();
     assert_eq!(first.key, format!("/locks/service/a/{one:x}"));
-    assert_eq!(lock(2, one).expect("the same").into_inner().key, first.key);
+    assert_eq!(
+        lock(2, one)
+            .expect("failed to reacquire the lock with the same lease")
+            .into_inner()
+            .key,
+        first.key
+    );
     let (sender, answers) = mpsc::channel();
     let (address, asked) = (cluster.address(2), ask(two));
     let waits = std::thread::spawn(move || {
@@ -153,9 +166,9 @@ fn the_lock_service() {
     let mut client = cluster.client(3);
     let waiting =
         json!({"key": "L2xvY2tzL3NlcnZpY2UvYS8=", "range_end": "L2xvY2tzL3NlcnZpY2UvYTA="});
-    wait_until("both stand in the queue", LIMIT, || {
+    wait_until("both clients to be queued", LIMIT, || {
         let found = client.request("POST", "/v3/kv/range", &[], waiting.to_string().as_bytes());
-        found.expect("an answer").json()["count"] == json!("2")
+        found.expect("the node responds").json()["count"] == json!("2")
     });
     assert!(answers.try_recv().is_err());
     let unlock = |key| {
@@ -165,41 +178,40 @@ fn the_lock_service() {
         })
     };
     unlock(first.key).expect("released");
-    let second = answers.recv_timeout(LIMIT).expect("an answer");
-    let second = second.expect("the lock").into_inner();
+    let second = answers.recv_timeout(LIMIT).expect("the waiter returns");
+    let second = second.expect("failed to acquire the lock").into_inner();
     assert_eq!(second.key, format!("/locks/service/a/{two:x}"));
-    waits.join().expect("it ends");
+    waits.join().expect("the waiter panicked");
     unlock(second.key).expect("released");
     let none = lock(1, 12345).expect_err("no such lease");
     assert_eq!(none.code(), Code::Unknown);
     assert_eq!(none.message(), "etcdserver: requested lease not found");
-    // Who waits under a lease that ends is told so, and never that it holds (etcd's #11456).
-    lock(1, one).expect("the lock");
+    // A waiter whose lease ends receives an error and is never granted the lock (etcd issue 11456).
+    lock(1, one).expect("failed to acquire the lock");
     let brief = lease(&cluster, 600);
     let (sender, answers) = mpsc::channel();
     let (address, asked) = (cluster.address(2), ask(brief));
     let waits = std::thread::spawn(move || {
         _ = sender.send(run(async move { lock_at(&address, asked).await }));
     });
-    wait_until("it waits", LIMIT, || {
+    wait_until("the waiter to be queued", LIMIT, || {
         let found = client.request("POST", "/v3/kv/range", &[], waiting.to_string().as_bytes());
-        found.expect("an answer").json()["count"] == json!("2")
+        found.expect("the node responds").json()["count"] == json!("2")
     });
     let body = json!({ "ID": brief.to_string() }).to_string();
     let revoked = client.request("POST", "/v3/lease/revoke", &[], body.as_bytes());
-    assert_eq!(revoked.expect("an answer").status, 200);
+    assert_eq!(revoked.expect("the node responds").status, 200);
     let refused = answers
         .recv_timeout(LIMIT)
-        .expect("an answer")
+        .expect("the waiter returns")
         .expect_err("expired");
     assert_eq!(refused.message(), "mutex: session is expired");
-    waits.join().expect("it ends");
+    waits.join().expect("the waiter panicked");
 }
 
-/// The holder of a lock can release it on the connection on which others wait for it, however many they
-/// are.
+/// A holder can release a lock over the connection on which any number of waiters are blocked.
 #[test]
-fn all_wait_on_one_connection() {
+fn waiters_on_one_connection_do_not_block_unlock() {
     const WAITING: usize = 1500;
     let cluster = Cluster::start(Options::nodes(3));
     let (one, two) = (lease(&cluster, 600), lease(&cluster, 600));
@@ -209,7 +221,11 @@ fn all_wait_on_one_connection() {
     };
     run(async {
         let mut client = LockClient::new(node(&cluster, 1));
-        let held = client.lock(ask(one)).await.expect("the lock").into_inner();
+        let held = client
+            .lock(ask(one))
+            .await
+            .expect("failed to acquire the lock")
+            .into_inner();
         let begun = Arc::new(AtomicUsize::new(0));
         let waiting = (0..WAITING).map(|_| {
             let (mut client, begun) = (client.clone(), begun.clone());
@@ -224,17 +240,20 @@ fn all_wait_on_one_connection() {
         }
         let unlock = client.unlock(UnlockRequest { key: held.key });
         let unlocked = tokio::time::timeout(LIMIT, unlock).await;
-        unlocked.expect("in time").expect("released");
+        unlocked.expect("the unlock timed out").expect("released");
         for waits in waiting {
-            let next = waits.await.expect("it ends").expect("the lock");
+            let next = waits
+                .await
+                .expect("the waiter panicked")
+                .expect("failed to acquire the lock");
             assert_eq!(next.into_inner().key, format!("/locks/many/{two:x}"));
         }
     });
 }
 
-/// All leases of a client share a stream: one whose group is away must not end it for the others.
+/// All leases of a client share one stream. A lease in an unavailable group must not end the stream for the others.
 #[test]
-fn leases_are_kept_alive_beside_a_group_that_is_away() {
+fn keepalives_continue_while_one_group_is_unavailable() {
     const TIMEOUT: Duration = Duration::from_millis(500);
     let options = Options::nodes(3).set("cluster.replication=1");
     let timeout = format!("http.request_timeout_ms={}", TIMEOUT.as_millis());
@@ -250,24 +269,26 @@ fn leases_are_kept_alive_beside_a_group_that_is_away() {
         let mut client = LeaseClient::new(node(&cluster, 1));
         let answers = client.lease_keep_alive(asked).await;
         let mut answers = answers.expect("a stream").into_inner();
-        // Those of the group that is away are given up again and again meanwhile.
+        // Meanwhile, keepalives for the unavailable group time out repeatedly.
         let (mut kept, begun) = (BTreeSet::new(), Stopwatch::start());
         while begun.elapsed() < 6 * TIMEOUT || kept.is_empty() {
             for id in &leases {
                 ask.send(*id).expect("the stream is open");
             }
             while let Ok(answer) = tokio::time::timeout(TIMEOUT / 5, answers.message()).await {
-                let answer = answer.expect("no error").expect("the stream goes on");
+                let answer = answer
+                    .expect("the stream failed")
+                    .expect("the stream ended unexpectedly");
                 assert_eq!(answer.ttl, 3600);
                 kept.insert(answer.id);
             }
         }
-        assert!(kept.len() < leases.len(), "no group was away");
+        assert!(kept.len() < leases.len(), "no group was unavailable");
     });
 }
 
 #[test]
-fn the_election_service() {
+fn election_service_campaigns_proclaims_and_resigns() {
     let cluster = Cluster::start(Options::nodes(3));
     let (one, two) = (lease(&cluster, 60), lease(&cluster, 60));
     let leader_of = || LeaderRequest {
@@ -281,7 +302,10 @@ fn the_election_service() {
     run(async {
         let mut client = ElectionClient::new(node(&cluster, 1));
         let mut other = ElectionClient::new(node(&cluster, 2));
-        let nobody = client.leader(leader_of()).await.expect_err("nobody leads");
+        let nobody = client
+            .leader(leader_of())
+            .await
+            .expect_err("the election has no leader");
         assert_eq!(nobody.message(), "election: no leader");
         let mut seen = other
             .observe(leader_of())
@@ -291,12 +315,12 @@ fn the_election_service() {
         let first = client
             .campaign(ask(one, "v1"))
             .await
-            .expect("it leads")
+            .expect("the campaign failed")
             .into_inner();
         let first = first.leader.expect("a leader");
         assert_eq!(first.key, format!("boss/{one:x}"));
         let told = |told: Option<caucus_etcd::v3electionpb::LeaderResponse>| {
-            let kv = told.expect("a leader").kv.expect("its key");
+            let kv = told.expect("a leader").kv.expect("the leader has a key");
             String::from_utf8_lossy(&kv.value).into_owned()
         };
         assert_eq!(told(seen.message().await.expect("a message")), "v1");
@@ -309,7 +333,10 @@ fn the_election_service() {
             leader: Some(first.clone()),
             value: "v1b".into(),
         };
-        client.proclaim(say.clone()).await.expect("it leads");
+        client
+            .proclaim(say.clone())
+            .await
+            .expect("failed to proclaim");
         assert_eq!(told(seen.message().await.expect("a message")), "v1b");
         let found = other
             .leader(leader_of())
@@ -320,28 +347,31 @@ fn the_election_service() {
         let resign = ResignRequest {
             leader: Some(first),
         };
-        client.resign(resign).await.expect("it resigns");
+        client.resign(resign).await.expect("failed to resign");
         let second = second
             .await
-            .expect("it ends")
-            .expect("it leads")
+            .expect("the candidate task panicked")
+            .expect("the campaign failed")
             .into_inner();
         assert_eq!(second.leader.expect("a leader").lease, two);
         assert_eq!(told(seen.message().await.expect("a message")), "v2");
-        let late = client.proclaim(say).await.expect_err("it leads no more");
+        let late = client
+            .proclaim(say)
+            .await
+            .expect_err("a resigned leader cannot proclaim");
         assert_eq!(late.message(), "election: not leader");
     });
 }
 
-/// The JSON routes, the streams of keepalives among them.
+/// Covers the JSON routes, including keepalive streams.
 #[test]
-fn the_gateway_leases_and_locks() {
+fn gateway_serves_leases_locks_and_elections() {
     let cluster = Cluster::start(Options::nodes(1));
     let mut client = cluster.client(1);
     let mut post = |path: &str, body: Value| {
         let body = body.to_string();
         let answer = client.request("POST", path, &[], body.as_bytes());
-        answer.expect("an answer").json()
+        answer.expect("the node responds").json()
     };
     let granted = post("/v3/lease/grant", json!({"TTL": "60", "ID": "77"}));
     assert_eq!(granted["ID"], "77", "{granted}");
@@ -374,7 +404,7 @@ fn the_gateway_leases_and_locks() {
     let leader = post("/v3/election/leader", json!({"name": "ZQ=="}));
     assert_eq!(leader["kv"]["key"], led["leader"]["key"], "{leader} {led}");
     post("/v3/lease/revoke", json!({"ID": "77"}));
-    let leases = wait_for("the shortest lease ends", LIMIT, || {
+    let leases = wait_for("the shortest lease to expire", LIMIT, || {
         let leases = post("/v3/lease/leases", json!({}));
         leases["leases"].is_null().then_some(leases)
     });

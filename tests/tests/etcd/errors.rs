@@ -1,4 +1,4 @@
-//! etcd's vocabulary of errors: what can be refused, over gRPC and over the JSON gateway, word for word.
+//! etcd's errors, verbatim, for each request that can be rejected over gRPC and the JSON gateway.
 
 use caucus_etcd::etcdserverpb::kv_client::KvClient;
 use caucus_etcd::etcdserverpb::request_op::Request;
@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 
 use crate::{channel, node, real_etcd, run};
 
-/// A request that is refused, and how.
+/// A request and its expected error.
 struct Case {
     request: Asked,
     code: Code,
@@ -71,7 +71,7 @@ fn case(request: Asked, code: Code, text: &'static str) -> Case {
     }
 }
 
-/// Both stores were compacted before at a revision above 2, and have the key `there`.
+/// Returns all cases. They assume that both stores contain the key `there` and are compacted above revision 2.
 fn cases() -> Vec<Case> {
     let mut cases = revisions();
     cases.extend(operations());
@@ -169,7 +169,7 @@ fn compact(revision: i64) -> Asked {
     })
 }
 
-/// A key that is there, and a compaction above revision 2.
+/// Writes the key `there` and compacts above revision 2.
 async fn prepare(channel: Channel) {
     let mut client = KvClient::new(channel);
     let mut last = 0;
@@ -196,7 +196,7 @@ async fn refusal(channel: Channel, asked: &Asked) -> Option<Status> {
     }
 }
 
-/// The answer of the gateway, as it is.
+/// Returns the gateway's unmodified status and body.
 fn through_gateway(address: &str, asked: &Asked) -> (u16, Value) {
     let (path, body) = match asked {
         Asked::Range(request) => ("range", serde_json::to_vec(request)),
@@ -205,15 +205,15 @@ fn through_gateway(address: &str, asked: &Asked) -> (u16, Value) {
         Asked::Txn(request) => ("txn", serde_json::to_vec(request)),
         Asked::Compact(request) => ("compaction", serde_json::to_vec(request)),
     };
-    let body = body.expect("a message is JSON");
+    let body = body.expect("failed to serialize the request");
     let target = format!("/v3/kv/{path}");
     let answer = Client::new(address).request("POST", &target, &[], &body);
-    let answer = answer.expect("an answer");
+    let answer = answer.expect("the server responds");
     (answer.status, answer.json())
 }
 
 #[test]
-fn errors_are_etcds_word_for_word() {
+fn errors_match_etcd_verbatim() {
     let cluster = Cluster::start(Options::nodes(3));
     let etcd = real_etcd();
     run(async {
@@ -225,7 +225,7 @@ fn errors_are_etcds_word_for_word() {
     for (number, case) in cases().iter().enumerate() {
         let expected = (case.code, case.text.to_owned());
         let told = |status: Option<Status>| {
-            let status = status.unwrap_or_else(|| panic!("case {number} is not refused"));
+            let status = status.unwrap_or_else(|| panic!("case {number} was not rejected"));
             (status.code(), status.message().to_owned())
         };
         let ours = run(async { refusal(node(&cluster, 2), &case.request).await });
@@ -272,7 +272,7 @@ async fn oversized_messages_exhaust_resources(channel: Channel) {
         Err(status) => Some(status),
     };
     for status in [put, campaign, watch] {
-        let status = status.expect("the message is refused");
+        let status = status.expect("the message is rejected");
         assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
         let text = "grpc: received message larger than max (";
         assert!(status.message().starts_with(text), "{status}");
@@ -285,6 +285,6 @@ fn a_preflight_request_is_not_a_server_error(address: &str) {
         ("access-control-request-method", "POST"),
     ];
     let answer = Client::new(address).request("OPTIONS", "/v3/kv/range", &headers, b"");
-    let answer = answer.expect("an answer");
+    let answer = answer.expect("the node responds");
     assert_eq!((answer.status, answer.header("allow")), (405, Some("POST")));
 }

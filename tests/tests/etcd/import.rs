@@ -1,4 +1,4 @@
-//! `caucus import etcd`: a living etcd is copied, by a process that is killed halfway and goes on.
+//! `caucus import etcd`: an import from a running etcd is killed halfway and then resumed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +18,7 @@ const KEYS: u32 = 3000;
 const LEASED: u32 = 7;
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Bytes of all kinds, in many directories.
+/// Returns a binary key in one of many directories.
 fn key(number: u32) -> Vec<u8> {
     let mut key = format!("/copy/{}/", number % 50).into_bytes();
     key.extend(number.to_be_bytes());
@@ -64,12 +64,12 @@ async fn all(channel: Channel, revision: i64) -> BTreeMap<Vec<u8>, Vec<u8>> {
 }
 
 #[test]
-fn a_copy_that_was_cut_off_goes_on() {
+fn interrupted_import_resumes() {
     let Some(etcd) = real_etcd() else { return };
     let cluster = Cluster::start(Options::nodes(3));
     run(async { fill(channel(etcd.address())).await });
     let state = cluster.dir().join("state");
-    let state_name = state.to_str().expect("a plain path");
+    let state_name = state.to_str().expect("the path is valid UTF-8");
     let endpoints = cluster.endpoints();
     let args = [
         "import",
@@ -96,10 +96,10 @@ fn a_copy_that_was_cut_off_goes_on() {
         read().is_some_and(|state| state["copied"].as_u64() >= Some(500))
     });
     first.signal(rustix::process::Signal::KILL);
-    wait_until("it to be gone", LIMIT, || first.ended().is_some());
+    wait_until("the import to exit", LIMIT, || first.ended().is_some());
     let halfway = read().expect("a state");
     let revision = halfway["revision"].as_i64().expect("a number");
-    // The source goes on; the copy is of the moment at which it was begun.
+    // The source keeps changing, but the copy reflects the revision at which the import started.
     run(async {
         let mut client = KvClient::new(channel(etcd.address()));
         let later = put(key(KEYS + 1), b"later".to_vec(), 0);

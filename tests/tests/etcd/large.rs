@@ -1,4 +1,4 @@
-//! Deletions of more than one transaction may replace.
+//! Range deletions that exceed the amount of data that one transaction may replace.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use serde_json::json;
 use crate::requests::{put, range};
 use crate::{node, run};
 
-/// A deletion of so much takes a while where all is slow.
+/// The request timeout. A deletion of this size takes a while on a slow machine.
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// More than one transaction may replace, together.
+/// The number of large values. Together they exceed what one transaction may replace.
 const LARGE: usize = 60;
 const LARGE_BYTES: usize = 1_200_000;
 
@@ -41,18 +41,21 @@ fn a_range_of_any_size_is_deleted() {
         let mut delete = tonic::Request::new(delete);
         delete.set_timeout(LIMIT);
         let deleted = client.delete_range(delete).await;
-        let deleted = deleted.expect("it isn't too large").into_inner();
+        let deleted = deleted.expect("the large deletion succeeds").into_inner();
         assert_eq!(deleted.deleted, LARGE as i64);
         assert_eq!(deleted.prev_kvs.len(), LARGE);
         let left = client.range(range("/large/", "/large0")).await;
-        assert_eq!(left.expect("an answer").into_inner().count, 0);
+        assert_eq!(
+            left.expect("the range request failed").into_inner().count,
+            0
+        );
     });
     fill();
     let mut client = cluster.client(3);
     let removal = json!({"then": [{"delete": {"prefix": "/large/one/"}}]});
     let path = format!("/v1/txn?timeout={}", LIMIT.as_secs());
     let done = client.request("POST", &path, &[], removal.to_string().as_bytes());
-    let done = done.expect("an answer");
+    let done = done.expect("the node responds");
     assert_eq!(done.status, 200, "{}", done.text());
     assert_eq!(done.json()["results"][0]["delete"]["deleted"], LARGE);
 }

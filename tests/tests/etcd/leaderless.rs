@@ -1,5 +1,5 @@
-//! A node whose cluster has lost its quorum: as etcd it still says what it is, and tells those who asked for a leader that
-//! there is none.
+//! A node whose cluster has lost its quorum. Like etcd, it still reports its status, and returns "no leader" to
+//! requests that require a leader.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use crate::{node, run};
 const NO_LEADER: &str = "etcdserver: no leader";
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Asks for a leader.
+/// Marks a request as requiring a leader.
 fn led<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     let metadata = request.metadata_mut();
@@ -48,8 +48,8 @@ async fn watch(channel: Channel) -> Streaming<WatchResponse> {
     let requests = futures::stream::iter([create]).chain(futures::stream::pending());
     let watching = WatchClient::new(channel).watch(led(requests)).await;
     let mut watching = watching.expect("a stream").into_inner();
-    let created = watching.message().await.expect("an answer");
-    assert!(created.expect("an answer").created);
+    let created = watching.message().await.expect("the stream failed");
+    assert!(created.expect("the stream ended unexpectedly").created);
     watching
 }
 
@@ -58,19 +58,26 @@ fn is_no_leader(status: &Status) -> bool {
 }
 
 #[test]
-fn a_node_without_a_leader_says_so() {
+fn node_without_quorum_reports_no_leader() {
     let mut cluster = Cluster::start(Options::nodes(3));
     run(async {
         let channel = node(&cluster, 1);
         let mut kv = KvClient::new(channel.clone());
-        kv.range(led(key())).await.expect("there is a leader");
+        kv.range(led(key()))
+            .await
+            .expect("the cluster has a leader");
         let mut watching = watch(channel.clone()).await;
         cluster.kill(2);
         cluster.kill(3);
         let ended = timeout(PATIENCE, watching.message()).await;
-        let ended = ended.expect("the stream ends").expect_err("with an error");
+        let ended = ended
+            .expect("the stream ends")
+            .expect_err("the stream ends with an error");
         assert!(is_no_leader(&ended), "{ended}");
-        let refused = kv.range(led(key())).await.expect_err("no leader");
+        let refused = kv
+            .range(led(key()))
+            .await
+            .expect_err("the cluster has no leader");
         assert!(is_no_leader(&refused), "{refused}");
         says_what_it_is(channel).await;
         probes(&cluster);
@@ -80,11 +87,13 @@ fn a_node_without_a_leader_says_so() {
                 assert_eq!(status.code(), Code::Unavailable, "{status}");
             }
         };
-        timeout(PATIENCE, again).await.expect("there is a leader");
+        timeout(PATIENCE, again)
+            .await
+            .expect("a leader is elected again");
     });
 }
 
-/// Before these clients give up.
+/// The node responds to status and member list requests before these clients time out.
 async fn says_what_it_is(channel: Channel) {
     let waits = |mut request: Request<StatusRequest>| {
         request.set_timeout(Duration::from_secs(5));
@@ -104,7 +113,9 @@ async fn says_what_it_is(channel: Channel) {
 fn probes(cluster: &Cluster) {
     let mut client = cluster.client(1);
     let mut get = |path: &str| {
-        let answer = client.request("GET", path, &[], b"").expect("an answer");
+        let answer = client
+            .request("GET", path, &[], b"")
+            .expect("the node responds");
         (answer.status, answer.text())
     };
     let (status, body) = get("/health");

@@ -1,4 +1,4 @@
-//! etcd's v3 API, beside a real etcd where there is one.
+//! etcd's v3 API, compared with a real etcd if one is installed.
 
 mod bench;
 mod coordination;
@@ -23,16 +23,16 @@ use caucus_etcd::real::Etcd;
 use caucus_tests::{Cluster, say_skipped};
 use tonic::transport::{Channel, Endpoint};
 
-/// A real etcd to compare with; none, and a word about it, where there is none.
+/// Starts a real etcd for comparison. Reports a skip and returns `None` if etcd is not installed.
 fn real_etcd() -> Option<Etcd> {
     let etcd = run(Etcd::start());
     if etcd.is_none() {
-        say_skipped("there is no etcd to compare with");
+        say_skipped("etcd is not installed");
     }
     etcd
 }
 
-/// A channel to one address, which connects when it has to.
+/// Returns a channel to one address that connects lazily.
 fn channel(address: &str) -> Channel {
     let endpoint = Endpoint::from_shared(format!("http://{address}"));
     endpoint.expect("an address").connect_lazy()
@@ -42,7 +42,7 @@ fn node(cluster: &Cluster, node: u32) -> Channel {
     channel(&cluster.address(node))
 }
 
-/// Runs a test's client side.
+/// Runs the client side of a test on a new runtime.
 fn run<T>(work: impl Future<Output = T>) -> T {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build().expect("a runtime");

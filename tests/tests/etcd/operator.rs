@@ -1,4 +1,4 @@
-//! Questions of operators, and of the machines they set up, to an etcd besides its keys.
+//! The etcd APIs that operators and their automation use: authentication, status, membership and health.
 
 use std::path::Path;
 use std::time::Duration;
@@ -26,10 +26,10 @@ use crate::{node, run};
 const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
-fn a_store_without_users_says_so() {
+fn cluster_without_users_reports_auth_as_disabled() {
     let cluster = Cluster::start(Options::nodes(1));
     if Path::new(ETCDCTL).exists() {
-        // It asks for a token first.
+        // etcdctl requests a token first.
         let put = ["--user", "root:secret", "put", "/a/b/c", "d"];
         assert_eq!(etcdctl(&cluster.address(1), &put, ""), "OK\n");
     } else {
@@ -38,7 +38,7 @@ fn a_store_without_users_says_so() {
     let mut client = cluster.client(1);
     let mut post = |path: &str, body: Value| {
         let answer = client.request("POST", path, &[], body.to_string().as_bytes());
-        let answer = answer.expect("an answer");
+        let answer = answer.expect("the node responds");
         (answer.status, answer.json())
     };
     let user = json!({"name": "root", "password": "secret"});
@@ -104,13 +104,13 @@ fn operators_see_a_healthy_etcd_3_6() {
     });
 }
 
-/// As `etcdctl move-leader` and `member remove` ask for it.
+/// Sends the same requests as `etcdctl move-leader` and `etcdctl member remove`.
 #[test]
-fn members_leave_and_another_one_leads() {
+fn move_leader_and_member_remove_work() {
     let cluster = Cluster::start(Options::nodes(4));
     let urls = (1..=4).map(|node| format!("http://{}", cluster.address(node)));
     let endpoints = urls.collect::<Vec<_>>().join(",");
-    wait_until("the cluster to use all that its nodes can", LIMIT, || {
+    wait_until("the format level upgrade", LIMIT, || {
         let upgraded = process::run(&["cluster", "upgrade", "--endpoints", &endpoints]);
         upgraded.code == Some(0)
     });
@@ -124,7 +124,10 @@ fn members_leave_and_another_one_leads() {
         let new = 1 + old % 3;
         let mut maintenance = MaintenanceClient::new(node(&cluster, old as u32));
         let moved = MoveLeaderRequest { target_id: new };
-        maintenance.move_leader(moved).await.expect("it is moved");
+        maintenance
+            .move_leader(moved)
+            .await
+            .expect("failed to transfer leadership");
         assert_eq!(leader(new as u32).await, new);
         let wrong = MoveLeaderRequest { target_id: 4 };
         let mut maintenance = MaintenanceClient::new(node(&cluster, new as u32));
@@ -137,7 +140,11 @@ fn members_leave_and_another_one_leads() {
             request.set_timeout(LIMIT);
             members.member_remove(request).await
         };
-        let left = remove(4).await.expect("it is removed").into_inner().members;
+        let left = remove(4)
+            .await
+            .expect("failed to remove the member")
+            .into_inner()
+            .members;
         let left: Vec<u64> = left.iter().map(|member| member.id).collect();
         assert_eq!(left, [1, 2, 3]);
         let few = "etcdserver: re-configuration failed due to not enough started members";
@@ -146,7 +153,9 @@ fn members_leave_and_another_one_leads() {
 }
 
 fn get(client: &mut Client, path: &str) -> (u16, String) {
-    let answer = client.request("GET", path, &[], b"").expect("an answer");
+    let answer = client
+        .request("GET", path, &[], b"")
+        .expect("the node responds");
     (answer.status, answer.text())
 }
 
@@ -170,7 +179,7 @@ fn probes(client: &mut Client) {
                    [+]non_learner ok\nok\n";
     assert_eq!(get(client, "/readyz?verbose"), (200, verbose.to_owned()));
     assert_eq!(get(client, "/readyz/nothing").0, 404);
-    // The form that was here before etcd's.
+    // Without etcd's parameters, these paths return Caucus' native format.
     assert_eq!(
         get(client, "/readyz"),
         (200, r#"{"ready":true}"#.to_owned())
@@ -179,7 +188,7 @@ fn probes(client: &mut Client) {
 }
 
 fn said<T>(answer: Result<T, Status>) -> (Code, String) {
-    let status = answer.err().expect("it is refused");
+    let status = answer.err().expect("the request is rejected");
     (status.code(), status.message().to_owned())
 }
 
@@ -226,7 +235,13 @@ async fn refusals(channel: Channel, leader: u64) {
     let none = downgrade(DowngradeAction::Enable, "3.5").await;
     assert_eq!(said(none).1, "etcdserver: invalid downgrade target version");
     let cancelled = downgrade(DowngradeAction::Cancel, "").await;
-    assert_eq!(cancelled.expect("3.6 says so").get_ref().version, "3.6");
+    assert_eq!(
+        cancelled
+            .expect("cancelling a downgrade succeeds, as in etcd 3.6")
+            .get_ref()
+            .version,
+        "3.6"
+    );
     let hashed = maintenance.hash_kv(HashKvRequest { revision: 0 }).await;
     let hashed = hashed.expect("a hash").into_inner();
     let now = hashed.header.expect("a header").revision;

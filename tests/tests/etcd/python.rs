@@ -1,4 +1,4 @@
-//! Debian's Python client of etcd, `python3-etcd3`, against Caucus.
+//! Debian's Python client for etcd, `python3-etcd3`, against Caucus.
 
 use std::process::Command;
 
@@ -6,7 +6,7 @@ use caucus_tests::{Cluster, Guarded, Options, say_skipped};
 
 const PYTHON: &str = "/usr/bin/python3";
 
-/// Keys and transactions, as its users have them.
+/// A script that uses keys and transactions as a typical application does.
 const PROGRAM: &str = r#"
 import sys, etcd3, grpc
 host, port = sys.argv[1].split(":")
@@ -39,16 +39,16 @@ except grpc.RpcError as error:
 "#;
 
 #[test]
-fn pythons_client_finds_nothing_amiss() {
+fn python_client_works_with_and_without_auth() {
     let has = Command::new(PYTHON).args(["-c", "import etcd3"]).output();
     if !has.is_ok_and(|done| done.status.success()) {
-        return say_skipped("there is no python3-etcd3");
+        return say_skipped("python3-etcd3 is not installed");
     }
     let cluster = Cluster::start(Options::nodes(3));
     run(&cluster.address(2), &[]);
     drop(cluster);
     let guarded = Guarded::start(3);
-    let ca = guarded.ca.to_str().expect("a plain path");
+    let ca = guarded.ca.to_str().expect("the path is valid UTF-8");
     let (user, password) = Guarded::ROOT.split_once(':').expect("both");
     run(&guarded.cluster.address(2), &[ca, user, password]);
 }
@@ -56,7 +56,7 @@ fn pythons_client_finds_nothing_amiss() {
 fn run(address: &str, shown: &[&str]) {
     let mut command = Command::new(PYTHON);
     let done = command.args(["-c", PROGRAM, address]).args(shown).output();
-    let done = done.expect("it starts");
+    let done = done.expect("failed to start Python");
     let said = String::from_utf8_lossy(&done.stderr);
     assert!(done.status.success(), "{said}");
 }

@@ -1,4 +1,4 @@
-//! `RangeStream` of etcd 3.7: pieces that, merged, are the answer of `Range`.
+//! etcd 3.7's `RangeStream`: the merged chunks equal the response of `Range`.
 
 use caucus_etcd::etcdserverpb::kv_client::KvClient;
 use caucus_etcd::etcdserverpb::range_request::SortOrder;
@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 use crate::requests::{self, range};
 use crate::{node, run};
 
-/// Two of these make a piece, and there are several pages of them.
+/// The value size. Two values fill a chunk, and all values span several pages.
 const VALUE: usize = 1 << 20;
 const KEYS: usize = 12;
 
@@ -27,7 +27,7 @@ async fn put(client: &mut KvClient<Channel>, key: String, value: Vec<u8>) -> i64
     done.header.expect("a header").revision
 }
 
-/// The pieces merged, and how many there were. While they come, others write.
+/// Returns the merged response and the number of chunks. Writes a key after each chunk.
 async fn streamed(
     client: &mut KvClient<Channel>,
     request: RangeRequest,
@@ -38,7 +38,7 @@ async fn streamed(
     let mut count = 0;
     while let Some(piece) = pieces.message().await? {
         let piece = piece.range_response.expect("a piece");
-        assert!(whole.header.is_none(), "only the last one has a header");
+        assert!(whole.header.is_none(), "only the last chunk has a header");
         count += 1;
         whole.kvs.extend(piece.kvs);
         (whole.header, whole.more, whole.count) = (piece.header, piece.more, piece.count);
@@ -48,7 +48,7 @@ async fn streamed(
 }
 
 #[test]
-fn pieces_make_the_answer_of_a_range() {
+fn merged_chunks_equal_the_range_response() {
     let cluster = Cluster::start(Options::nodes(3));
     run(async {
         let mut client = KvClient::new(node(&cluster, 2));
@@ -56,7 +56,7 @@ fn pieces_make_the_answer_of_a_range() {
         for n in 0..KEYS {
             last = put(&mut client, format!("/stream/{n:02}"), vec![b'v'; VALUE]).await;
         }
-        // The whole is more than this client takes at once.
+        // The full response exceeds this client's message size limit.
         let (whole, pieces) = streamed(&mut client, all()).await.expect("pieces");
         assert!(pieces >= 4, "{pieces}");
         let mut patient = client.clone().max_decoding_message_size(usize::MAX);
@@ -121,7 +121,9 @@ async fn refusals(client: &mut KvClient<Channel>) {
         (future, Code::OutOfRange),
         (RangeRequest::default(), Code::InvalidArgument),
     ] {
-        let refused = streamed(client, request).await.expect_err("it is refused");
+        let refused = streamed(client, request)
+            .await
+            .expect_err("the request is rejected");
         assert_eq!(refused.code(), code, "{refused}");
     }
 }

@@ -1,8 +1,8 @@
-//! Requests and answers that several tests need.
+//! Request and response helpers that several tests share.
 
 use caucus_etcd::etcdserverpb::{PutRequest, RangeRequest, ResponseHeader};
 
-/// A read of a key, or of a range if there is an end.
+/// Returns a read of one key, or of a range if `end` is not empty.
 pub(crate) fn range(key: &str, end: &str) -> RangeRequest {
     RangeRequest {
         key: key.to_owned().into(),

@@ -1,4 +1,4 @@
-//! The same generated operations against etcd and Caucus: every answer is compared.
+//! Runs the same generated operations against etcd and Caucus, and compares every response.
 
 use caucus_etcd::etcdserverpb::kv_client::KvClient;
 use caucus_etcd::etcdserverpb::{DeleteRangeRequest, RangeRequest};
@@ -11,14 +11,14 @@ use crate::{channel, node, real_etcd, run};
 const SEEDS: std::ops::Range<u64> = 0..12;
 
 #[test]
-fn no_answer_differs_from_etcds() {
+fn responses_match_etcd() {
     let cluster = Cluster::start(Options::nodes(3));
     for seed in SEEDS {
         let Some(etcd) = real_etcd() else { return };
         run(async {
             let theirs = script::run(channel(etcd.address()), seed).await;
-            // Another node for each script: they are all the same store.
-            let other = u32::try_from(seed % 3).expect("a small number") + 1;
+            // Use a different node for each script. All nodes serve the same store.
+            let other = u32::try_from(seed % 3).expect("the node id fits in a u32") + 1;
             let ours = node(&cluster, other);
             clear(ours.clone()).await;
             let ours = script::run(ours, seed).await;
@@ -29,7 +29,7 @@ fn no_answer_differs_from_etcds() {
     }
 }
 
-/// Every script begins with an empty store.
+/// Deletes all keys, because every script starts with an empty store.
 async fn clear(channel: Channel) {
     let mut client = KvClient::new(channel);
     let all = DeleteRangeRequest {

@@ -1,11 +1,13 @@
-//! Strict serializability, from outside: one order by revision explains every answer, and agrees with real
-//! time, whichever node was asked and whatever became of nodes meanwhile.
+//! A black-box test of strict serializability: the revision order explains every response and agrees with real time,
+//! regardless of which node served a request and which nodes failed.
 //!
-//! Clients of etcd's API write, read and compare keys of many groups at once while nodes are killed. In the
-//! end the histories of all keys say what happened at which revision, and every answer is held against
-//! them: a write is there at its revision and nowhere else, a read shows the state at the revision of its
-//! header, a comparison held or not just before its own, and no revision in an answer lies below one that
-//! anybody was told of before the question.
+//! etcd clients concurrently write, read and compare keys in many groups while nodes are killed. Afterwards the key
+//! histories show what happened at each revision, and every response is checked against them:
+//!
+//! - A write appears at its revision and nowhere else.
+//! - A read returns the state at the revision in its header.
+//! - A compare is evaluated against the state just before its transaction.
+//! - No response has a lower revision than one that any client received before the request started.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -30,13 +32,13 @@ const OPERATIONS: u64 = 250;
 const DIRECTORIES: u64 = 6;
 const PREFIX: &str = "/serial/";
 
-/// Keys in as many directories, two in each.
+/// Returns a key. Each directory has two keys.
 fn key(number: u64) -> String {
     let directory = number % DIRECTORIES;
     format!("{PREFIX}{directory}/{}", number / DIRECTORIES % 2)
 }
 
-/// A request of a client, and the answer. Moments are counted, so that their order is known.
+/// A request and its response. The start and end times come from a shared counter, so they are totally ordered.
 #[derive(Debug)]
 struct Event {
     begun: u64,
@@ -54,12 +56,12 @@ enum What {
     Deleted {
         key: String,
     },
-    /// Keys with their values and revisions.
+    /// A read that returned these keys, with their revisions and values.
     Read {
         prefix: String,
         found: BTreeMap<String, (u64, String)>,
     },
-    /// If both keys were at these revisions, both have the value now.
+    /// A compare-and-swap that sets both keys to `value` if both were at these revisions.
     Swapped {
         keys: [(String, u64); 2],
         value: String,
@@ -67,7 +69,7 @@ enum What {
     },
 }
 
-/// Small and the same everywhere: which numbers come doesn't matter, as long as they differ.
+/// A small deterministic random number generator. Only variety matters, not quality.
 struct Dice(u64);
 
 impl Dice {
@@ -86,7 +88,7 @@ struct Actor {
     moments: Arc<AtomicU64>,
     dice: Dice,
     events: Vec<Event>,
-    /// The last revision of each key that was seen.
+    /// The last observed revision of each key.
     seen: HashMap<String, u64>,
 }
 
@@ -96,7 +98,7 @@ impl Actor {
             let at = self.dice.roll(self.channels.len() as u64) as usize;
             let mut client = KvClient::new(self.channels[at].clone());
             let begun = self.moments.fetch_add(1, Ordering::SeqCst);
-            // Who isn't answered knows nothing.
+            // A failed request gives no information, so it is not recorded.
             if let Ok((revision, what)) = self.act(&mut client, turn).await {
                 let ended = self.moments.fetch_add(1, Ordering::SeqCst);
                 self.events.push(Event {
@@ -183,7 +185,7 @@ impl Actor {
         let other = (0..2 * DIRECTORIES)
             .map(|n| key(n + step))
             .find(|other| *other != one);
-        let keys = [one, other.expect("there are others")];
+        let keys = [one, other.expect("another key exists")];
         let keys = keys.map(|key| {
             let revision = self.seen.get(&key).copied().unwrap_or(0);
             (key, revision)
@@ -225,7 +227,7 @@ fn found(answer: RangeResponse) -> BTreeMap<String, (u64, String)> {
     answer.kvs.into_iter().map(pair).collect()
 }
 
-/// The writes of each key, by revision; `None`: it was deleted.
+/// The writes of each key by revision. `None` is a deletion.
 struct Truth(BTreeMap<String, BTreeMap<u64, Option<String>>>);
 
 impl Truth {
@@ -234,9 +236,11 @@ impl Truth {
         for number in 0..2 * DIRECTORIES {
             let key = key(number);
             let target = format!("{}/history?limit=1000", kv::path(&key));
-            let answer = client.request("GET", &target, &[], b"").expect("an answer");
+            let answer = client
+                .request("GET", &target, &[], b"")
+                .expect("the node responds");
             let page = answer.json();
-            assert_eq!(page.get("below"), None, "more changes than a page has");
+            assert_eq!(page.get("below"), None, "the history exceeds one page");
             let mut changes = BTreeMap::new();
             for change in page["changes"].as_array().expect("changes") {
                 let revision = change["revision"].as_u64().expect("a number");
@@ -249,7 +253,7 @@ impl Truth {
         Truth(truth)
     }
 
-    /// The revision and value of a key as of a revision.
+    /// Returns the modification revision and value of a key at a revision.
     fn at(&self, key: &str, revision: u64) -> Option<(u64, String)> {
         let (changed, value) = self.0[key].range(..=revision).next_back()?;
         value.clone().map(|value| (*changed, value))
@@ -280,7 +284,7 @@ impl Truth {
                 value,
                 succeeded,
             } => {
-                // One that wrote nothing is as of a revision that may be another's.
+                // A transaction that wrote nothing reports its read revision, which may belong to another write.
                 let before = at - u64::from(*succeeded);
                 let held = keys.iter().all(|(key, expected)| {
                     let stood = self.at(key, before).map_or(0, |(revision, _)| revision);
@@ -296,7 +300,7 @@ impl Truth {
         }
     }
 
-    /// A value that was written once is there once: in a swap on both of its keys, at one revision.
+    /// Asserts that each value was written at exactly one revision. A swap writes both of its keys at that revision.
     fn check_once(&self) {
         let mut places: HashMap<&str, BTreeSet<u64>> = HashMap::new();
         for changes in self.0.values() {
@@ -311,7 +315,7 @@ impl Truth {
     }
 }
 
-/// A request after somebody was told of a revision is answered at or above it; a write above it.
+/// Asserts that a request that starts after a response with revision R gets at least R, or more than R if it writes.
 fn check_real_time(events: &[Event]) {
     let mut by_end: Vec<&Event> = events.iter().collect();
     by_end.sort_by_key(|event| event.ended);
@@ -330,7 +334,7 @@ fn check_real_time(events: &[Event]) {
         let least = told + u64::from(writes);
         assert!(
             event.revision >= least,
-            "{event:?} after {told} was told of"
+            "{event:?} started after revision {told} was returned"
         );
     }
 }
@@ -339,7 +343,7 @@ fn check_real_time(events: &[Event]) {
 fn one_order_explains_every_answer() {
     let mut cluster = Cluster::start(Options::nodes(3));
     let moments = Arc::new(AtomicU64::new(0));
-    // Threads of its own: killing a node blocks this one.
+    // Use worker threads, because killing a node blocks this thread.
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = builder.worker_threads(2).enable_all().build();
     let events: Vec<Event> = runtime.expect("a runtime").block_on(async {
@@ -355,7 +359,7 @@ fn one_order_explains_every_answer() {
             seen: HashMap::new(),
         });
         let playing: Vec<_> = actors.map(|actor| tokio::spawn(actor.play())).collect();
-        // Nodes fail when a part of the operations has begun.
+        // Kill each node after a fraction of the operations has started.
         for (victim, part) in [(2, 4), (3, 2)] {
             let goal = 2 * CLIENTS * OPERATIONS / part / 2;
             while moments.load(Ordering::SeqCst) < goal {
@@ -367,14 +371,14 @@ fn one_order_explains_every_answer() {
         }
         let mut events = Vec::new();
         for actor in playing {
-            events.extend(actor.await.expect("it plays to the end"));
+            events.extend(actor.await.expect("a client panicked"));
         }
         events
     });
     let answered = events.len() as u64;
     assert!(
         answered * 2 > CLIENTS * OPERATIONS,
-        "only {answered} answers"
+        "only {answered} responses"
     );
     let truth = Truth::read(&mut cluster.client(1));
     for event in &events {

@@ -1,4 +1,4 @@
-//! Serializable reads: fresh while all is well, and answered by what a node has when it is alone.
+//! Serializable reads are fresh in a healthy cluster, and are served from local state when a node has no quorum.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -19,9 +19,9 @@ use crate::requests::{put, range, revision};
 use crate::{channel, node, run};
 
 const LIMIT: Duration = Duration::from_secs(90);
-/// A reader without a majority waits no longer.
+/// The request timeout, which bounds the wait when there is no quorum.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Directories that are in more than one group, surely.
+/// The number of directories, enough to span more than one group.
 const SPREAD: usize = 12;
 const WIDE: (&str, &str) = ("/wide/", "/wide0");
 
@@ -51,22 +51,27 @@ fn read(cluster: &Cluster, at: u32, keys: (&str, &str)) -> RangeResponse {
     ask(&cluster.address(at), serializable(keys)).expect("a serializable read")
 }
 
-/// Waits until a node answers with these values: where all is slow, the newest may take longer than a read waits.
+/// Waits until a node returns these values. On a slow machine, the latest write may take longer to arrive than a read
+/// waits.
 fn sees(cluster: &Cluster, at: u32, keys: (&str, &str), wanted: &[&str]) -> RangeResponse {
-    wait_for("what was written elsewhere", LIMIT, || {
-        let read = read(cluster, at, keys);
-        let wanted = wanted.iter().map(|value| value.as_bytes());
-        values(&read).into_iter().eq(wanted).then_some(read)
-    })
+    wait_for(
+        "writes through other nodes to become visible",
+        LIMIT,
+        || {
+            let read = read(cluster, at, keys);
+            let wanted = wanted.iter().map(|value| value.as_bytes());
+            values(&read).into_iter().eq(wanted).then_some(read)
+        },
+    )
 }
 
-/// The revision of a write through a node.
+/// Writes a key through a node and returns the revision.
 fn write(cluster: &Cluster, at: u32, key: &str, value: &str) -> i64 {
     let written = run(async { KvClient::new(node(cluster, at)).put(put(key, value)).await });
     revision(written.expect("a write").into_inner().header)
 }
 
-/// The same value for a key of each directory, at one revision.
+/// Returns a transaction that writes the same value to one key in each directory.
 fn write_all(value: &str) -> TxnRequest {
     let puts = (0..SPREAD).map(|n| RequestOp {
         request: Some(OpRequest::RequestPut(put(&format!("/wide/{n}/k"), value))),
@@ -85,7 +90,7 @@ fn values(read: &RangeResponse) -> Vec<&[u8]> {
 fn a_serializable_read_through_an_idle_node_is_fresh() {
     let cluster = Cluster::start(Options::nodes(3));
     let ranges = [("/calm/", "/calm0"), ("\0", "\0")];
-    // Node 3 has seen a revision, and then nothing more.
+    // Node 3 observes one revision and then stays idle.
     write(&cluster, 3, "/calm/a", "1");
     sees(&cluster, 3, ranges[0], &["1"]);
     write(&cluster, 1, "/calm/a", "2");
@@ -98,14 +103,14 @@ fn a_serializable_read_through_an_idle_node_is_fresh() {
         physical: false,
     };
     let compacted = run(async { KvClient::new(node(&cluster, 1)).compact(compact).await });
-    compacted.expect("it is compacted");
+    compacted.expect("the compaction failed");
     for range in ranges {
         sees(&cluster, 3, range, &["2", "4"]);
     }
 }
 
 #[test]
-fn a_node_that_is_alone_still_reads() {
+fn node_without_quorum_serves_serializable_reads() {
     let mut cluster = Cluster::start(Options::nodes(3));
     let written = run(async { KvClient::new(node(&cluster, 2)).txn(write_all("1")).await });
     let first = revision(written.expect("written").into_inner().header);
@@ -118,7 +123,7 @@ fn a_node_that_is_alone_still_reads() {
     is_served(&cluster, &before, first);
 }
 
-/// Node 1 answers without a majority as before, and a request that needs one fails.
+/// Without a quorum, node 1 serves the same data as before, and requests that need a quorum fail.
 fn is_served(cluster: &Cluster, before: &RangeResponse, first: i64) {
     let address = cluster.address(1);
     for _ in 0..3 {
@@ -131,15 +136,16 @@ fn is_served(cluster: &Cluster, before: &RangeResponse, first: i64) {
         revision: first,
         ..serializable(WIDE)
     };
-    let past = ask(&address, past).expect("the past");
+    let past = ask(&address, past).expect("the historical read failed");
     assert_eq!(values(&past), [b"1"; SPREAD]);
     let future = RangeRequest {
         revision: i64::MAX,
         ..serializable(WIDE)
     };
-    let refused = ask(&address, future).expect_err("nobody knows it");
+    let refused = ask(&address, future).expect_err("a future revision is rejected");
     assert_eq!(refused.code(), Code::OutOfRange, "{refused}");
-    let refused = ask(&address, range("/wide/0/k", "")).expect_err("it needs a majority");
+    let refused =
+        ask(&address, range("/wide/0/k", "")).expect_err("a linearizable read needs a quorum");
     let codes = [Code::Unavailable, Code::DeadlineExceeded, Code::Cancelled];
     assert!(codes.contains(&refused.code()), "{refused}");
     run(async {
@@ -151,7 +157,7 @@ fn is_served(cluster: &Cluster, before: &RangeResponse, first: i64) {
             ..TxnRequest::default()
         };
         let done = KvClient::new(channel(&address)).txn(patient(reads)).await;
-        let done = done.expect("a transaction that only reads").into_inner();
+        let done = done.expect("the read-only transaction failed").into_inner();
         assert!(done.succeeded && done.responses.len() == 2);
         let mut maintenance = MaintenanceClient::new(channel(&address));
         let status = maintenance.status(patient(StatusRequest {})).await;
@@ -162,7 +168,7 @@ fn is_served(cluster: &Cluster, before: &RangeResponse, first: i64) {
     });
 }
 
-/// A panic of one ends the others too.
+/// Sets the stop flag on drop, so that a panic in one thread stops the others.
 struct Ends<'a>(&'a AtomicBool);
 
 impl Drop for Ends<'_> {
@@ -171,7 +177,7 @@ impl Drop for Ends<'_> {
     }
 }
 
-/// A reader of one node.
+/// Reads from one node until stopped, checking atomicity and monotonicity.
 fn read_on(address: &str, is_over: &AtomicBool, answered: &AtomicU64, restarts: &AtomicU32) {
     let _ends = Ends(is_over);
     let (mut highest, mut of) = (0, 0);
@@ -185,7 +191,7 @@ fn read_on(address: &str, is_over: &AtomicBool, answered: &AtomicU64, restarts: 
         assert_eq!(
             (found.kvs.len(), all.len()),
             (SPREAD, 1),
-            "half of a transaction"
+            "a transaction is partially visible"
         );
         let revision = revision(found.header);
         assert!(revision >= found.kvs[0].mod_revision);
@@ -198,7 +204,7 @@ fn read_on(address: &str, is_over: &AtomicBool, answered: &AtomicU64, restarts: 
 }
 
 #[test]
-fn no_node_ever_shows_half_of_a_transaction() {
+fn no_node_exposes_a_partial_transaction() {
     let mut cluster = Cluster::start(Options::nodes(3));
     let written = run(async { KvClient::new(node(&cluster, 1)).txn(write_all("0")).await });
     written.expect("written");
@@ -234,7 +240,7 @@ fn no_node_ever_shows_half_of_a_transaction() {
                     .map(|count| count.load(Ordering::Relaxed))
             };
             let before = counts();
-            wait_until("reads and writes to go on", LIMIT, || {
+            wait_until("reads and writes to make progress", LIMIT, || {
                 let mut pairs = before.iter().zip(counts()).enumerate();
                 pairs.all(|(of, (before, now))| now > before + 3 || Some(of) == but)
             });

@@ -1,5 +1,5 @@
-//! The term in headers: every node knows it by itself, as in etcd. Patroni leaves a node whose term is below one that it
-//! has seen, and with it the store.
+//! The Raft term in response headers. As in etcd, every node learns the current term on its own. Patroni abandons a
+//! node whose term is lower than one that it has seen, and with it the store.
 
 use std::time::Duration;
 
@@ -21,14 +21,15 @@ fn number(value: &Value) -> u64 {
     text.parse().expect("a number")
 }
 
-/// The term that a write tells: reads ask the placement group for something, and hear it by the way. 0: it failed.
+/// Returns the term in a write's response, or 0 if the write failed. A read is unsuitable, because it contacts the
+/// placement group and learns the term as a side effect.
 fn told(client: &mut Client) -> u64 {
     let put = json!({"key": "L3Rlcm1zL2s=", "value": "dg=="});
     post(client, "/v3/kv/put", &put).map_or(0, |put| number(&put["header"]["raft_term"]))
 }
 
 #[test]
-fn after_an_election_all_nodes_tell_the_new_term() {
+fn all_nodes_report_the_new_term_after_an_election() {
     let mut cluster = Cluster::start(Options::nodes(3));
     let mut clients: Vec<Client> = cluster.nodes().map(|node| cluster.client(node)).collect();
     for client in &mut clients {

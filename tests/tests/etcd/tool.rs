@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 pub(super) const ETCDCTL: &str = "/usr/bin/etcdctl";
 
-/// The output of etcdctl; panics if it fails.
+/// Runs etcdctl and returns its output. Panics if it fails.
 pub(super) fn etcdctl(endpoints: &str, args: &[&str], input: &str) -> String {
     use std::io::Write as _;
     let mut child = Command::new(ETCDCTL)
@@ -24,11 +24,15 @@ pub(super) fn etcdctl(endpoints: &str, args: &[&str], input: &str) -> String {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .expect("etcdctl starts");
+        .expect("failed to start etcdctl");
     let mut stdin = child.stdin.take().expect("a pipe");
-    stdin.write_all(input.as_bytes()).expect("it reads");
+    stdin
+        .write_all(input.as_bytes())
+        .expect("failed to write to etcdctl");
     drop(stdin);
-    let done = child.wait_with_output().expect("it ends");
+    let done = child
+        .wait_with_output()
+        .expect("failed to wait for etcdctl");
     let (out, err) = (
         String::from_utf8_lossy(&done.stdout).into_owned(),
         String::from_utf8_lossy(&done.stderr).into_owned(),
@@ -37,20 +41,20 @@ pub(super) fn etcdctl(endpoints: &str, args: &[&str], input: &str) -> String {
     out
 }
 
-/// A cluster, and its endpoints; none if there is no etcdctl.
+/// Starts a cluster and returns it with its endpoints, or `None` if etcdctl is not installed.
 pub(super) fn started() -> Option<(Cluster, String)> {
     if !Path::new(ETCDCTL).exists() {
-        say_skipped("there is no etcdctl");
+        say_skipped("etcdctl is not installed");
         return None;
     }
     let cluster = Cluster::start(Options::nodes(3));
-    // Some commands of etcdctl send a URL here as the authority of a request, which it isn't.
+    // Some etcdctl commands send the endpoint as the HTTP/2 `:authority`, where a URL is invalid.
     let all = cluster.endpoints().replace("http://", "");
     Some((cluster, all))
 }
 
 #[test]
-fn etcdctl_finds_nothing_amiss() {
+fn etcdctl_kv_commands_work() {
     let Some((_cluster, all)) = started() else {
         return;
     };
@@ -111,7 +115,7 @@ fn etcdctl_finds_nothing_amiss() {
 }
 
 #[test]
-fn etcdctl_tends_the_cluster() {
+fn etcdctl_maintenance_commands_work() {
     let Some((_cluster, all)) = started() else {
         return;
     };
@@ -140,13 +144,13 @@ fn etcdctl_tends_the_cluster() {
 }
 
 #[test]
-fn the_gateway_speaks_as_etcds_does() {
+fn gateway_uses_the_etcd_json_format() {
     let cluster = Cluster::start(Options::nodes(1));
     let mut client = Client::new(&cluster.address(1));
     let mut post = |path: &str, body: Value| {
         let body = body.to_string();
         let answer = client.request("POST", path, &[], body.as_bytes());
-        let answer = answer.expect("an answer");
+        let answer = answer.expect("the node responds");
         assert_eq!(answer.status, 200, "{}", answer.text());
         answer.json()
     };
@@ -175,7 +179,7 @@ fn the_gateway_speaks_as_etcds_does() {
     assert!(status["version"].is_string(), "{status}");
     let version = client
         .request("GET", "/version", &[], b"")
-        .expect("an answer");
+        .expect("the node responds");
     assert!(version.json()["etcdserver"].is_string());
 }
 
@@ -213,16 +217,19 @@ fn the_gateway_streams_watches() {
     let create = json!({"create_request": {"key": "Zm9v"}}).to_string();
     let target = ("POST", "/v3/watch");
     let stream = Stream::open(&address, target, &[], create.as_bytes());
-    let mut stream = stream.expect("an answer").expect("a stream");
+    let mut stream = stream.expect("the node responds").expect("a stream");
     let mut next = || {
-        let line = stream.line().expect("a line").expect("the stream goes on");
+        let line = stream
+            .line()
+            .expect("a line")
+            .expect("the stream ended unexpectedly");
         parse(&String::from_utf8(line).expect("text"))
     };
     let created = next();
     assert_eq!(created["result"]["created"], json!(true), "{created}");
     let body = json!({"key": "Zm9v", "value": "YmFy"}).to_string();
     let put = Client::new(&address).request("POST", "/v3/kv/put", &[], body.as_bytes());
-    let put = put.expect("an answer").json();
+    let put = put.expect("the node responds").json();
     let told = next();
     let event = &told["result"]["events"][0];
     assert_eq!(event["kv"]["value"], "YmFy", "{told}");

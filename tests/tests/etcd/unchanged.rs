@@ -1,4 +1,4 @@
-//! A transaction that changes nothing takes no revision.
+//! A transaction that changes nothing consumes no revision.
 
 use std::time::Duration;
 
@@ -17,12 +17,12 @@ use crate::requests::{put, range, revision};
 use crate::{node, run};
 
 const LIMIT: Duration = Duration::from_secs(60);
-/// Directories that are in more than one group, surely.
+/// The number of directories, enough to span more than one group.
 const SPREAD: usize = 12;
 
 async fn now(client: &mut KvClient<Channel>) -> i64 {
     let read = client.range(range("/any/k", "")).await;
-    revision(read.expect("an answer").into_inner().header)
+    revision(read.expect("the range request failed").into_inner().header)
 }
 
 async fn delete(client: &mut KvClient<Channel>, key: &str, end: &str) -> DeleteRangeResponse {
@@ -32,7 +32,7 @@ async fn delete(client: &mut KvClient<Channel>, key: &str, end: &str) -> DeleteR
         prev_kv: false,
     };
     let deleted = client.delete_range(delete).await;
-    deleted.expect("an answer").into_inner()
+    deleted.expect("the delete failed").into_inner()
 }
 
 fn op(request: Request) -> RequestOp {
@@ -41,7 +41,7 @@ fn op(request: Request) -> RequestOp {
     }
 }
 
-/// Puts all keys if none was created yet, else reads them.
+/// Returns a transaction that puts all keys if none exists, and otherwise reads them.
 fn create(keys: &[String]) -> TxnRequest {
     let compares = keys.iter().map(|key| Compare {
         result: CompareResult::Equal.into(),
@@ -63,7 +63,7 @@ fn create(keys: &[String]) -> TxnRequest {
     }
 }
 
-/// Deletes some keys that there aren't, and reads another one.
+/// Returns a transaction that deletes nonexistent keys and reads an existing one.
 fn remove_nothing(at: u32, there: &str) -> TxnRequest {
     let removes = (0..SPREAD).map(|n| {
         op(Request::RequestDeleteRange(DeleteRangeRequest {
@@ -79,21 +79,31 @@ fn remove_nothing(at: u32, there: &str) -> TxnRequest {
 }
 
 #[test]
-fn requests_that_change_nothing_take_no_revision() {
+fn no_op_requests_consume_no_revision() {
     let cluster = Cluster::start(Options::nodes(3));
     for at in cluster.nodes() {
         run(async {
             let mut client = KvClient::new(node(&cluster, at));
             let key = format!("/same/{at}/k");
             let keys = [key.clone()];
-            let done = client.txn(create(&keys)).await.expect("an answer");
+            let done = client
+                .txn(create(&keys))
+                .await
+                .expect("the transaction failed");
             assert!(done.into_inner().succeeded);
             let before = now(&mut client).await;
-            let lost = client.txn(create(&keys)).await.expect("an answer");
+            let lost = client
+                .txn(create(&keys))
+                .await
+                .expect("the transaction failed");
             let lost = lost.into_inner();
             assert!(!lost.succeeded && lost.responses.len() == 1);
-            assert_eq!(revision(lost.header), before, "a transaction that reads");
-            // A key, a directory, and what is in all groups.
+            assert_eq!(
+                revision(lost.header),
+                before,
+                "a read-only transaction consumes no revision"
+            );
+            // Delete a key, a directory, and a range that spans all groups.
             for (start, end) in [("/none/k", ""), ("/none/a/", "/none/a0"), ("0", "9")] {
                 let none = delete(&mut client, start, end).await;
                 assert_eq!(
@@ -106,37 +116,43 @@ fn requests_that_change_nothing_take_no_revision() {
             let gone = delete(&mut client, &key, "").await;
             assert_eq!(gone.deleted, 1);
             assert!(revision(gone.header) > before);
-            let again = client.txn(create(&keys)).await.expect("an answer");
-            assert!(again.into_inner().succeeded, "the key is gone");
+            let again = client
+                .txn(create(&keys))
+                .await
+                .expect("the transaction failed");
+            assert!(again.into_inner().succeeded, "the key was deleted");
         });
     }
 }
 
-/// The answer to a transaction that takes no revision. What others do may take some at the same time: then it is asked
-/// again, while one that is executed takes one each time.
+/// Returns the response of a transaction that consumes no revision. Concurrent activity may consume revisions, so the
+/// transaction is retried. One that is executed as a write would consume a revision on every attempt.
 async fn unnumbered(client: &mut KvClient<Channel>, asked: TxnRequest) -> TxnResponse {
     let asking = async {
         loop {
             let before = now(client).await;
             let done = client.txn(asked.clone()).await;
-            let done = done.expect("an answer").into_inner();
+            let done = done.expect("the transaction failed").into_inner();
             if revision(done.header) == before && now(client).await == before {
                 return done;
             }
         }
     };
     let done = timeout(LIMIT, asking).await;
-    done.expect("it takes no revision")
+    done.expect("the transaction consumes no revision")
 }
 
 #[test]
-fn over_groups_what_changes_nothing_takes_no_revision() {
+fn no_op_cross_group_transactions_consume_no_revision() {
     let cluster = Cluster::start(Options::nodes(3));
     for at in cluster.nodes() {
         run(async {
             let mut client = KvClient::new(node(&cluster, at));
             let keys: Vec<String> = (0..SPREAD).map(|n| format!("/wide/{n}/k")).collect();
-            let done = client.txn(create(&keys)).await.expect("an answer");
+            let done = client
+                .txn(create(&keys))
+                .await
+                .expect("the transaction failed");
             assert!(done.into_inner().succeeded);
             let lost = unnumbered(&mut client, create(&keys)).await;
             assert!(!lost.succeeded && lost.responses.len() == SPREAD);

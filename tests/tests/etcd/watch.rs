@@ -1,4 +1,4 @@
-//! etcd's Watch service: the same talk with a real etcd and with Caucus, and `etcdctl watch`.
+//! etcd's Watch service: the same exchange against a real etcd and against Caucus, and `etcdctl watch`.
 
 mod compacted;
 mod leader;
@@ -26,14 +26,14 @@ use crate::{node, real_etcd, run};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A stream of watches, beside a client that writes.
+/// A watch stream and a client that writes.
 struct Talk {
     kv: KvClient<Channel>,
     ask: mpsc::UnboundedSender<WatchRequest>,
     answers: Streaming<WatchResponse>,
-    /// Of the writes so far.
+    /// The revisions of the writes so far.
     revisions: Vec<i64>,
-    /// All that was heard, with the numbers of writes for their revisions.
+    /// A transcript of all responses, with each revision replaced by the index of its write.
     heard: Vec<String>,
 }
 
@@ -41,7 +41,7 @@ impl Talk {
     async fn begin(channel: Channel) -> Talk {
         let (ask, asked) = mpsc::unbounded_channel();
         let mut watch = WatchClient::new(channel.clone());
-        // A real etcd answers the call only when it has been asked something.
+        // A real etcd responds to the call only after it has received a request.
         let first = WatchRequest {
             request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})),
         };
@@ -71,11 +71,12 @@ impl Talk {
 
     async fn next(&mut self) -> WatchResponse {
         let next = tokio::time::timeout(PATIENCE, self.answers.message()).await;
-        let next = next.unwrap_or_else(|_| panic!("nothing more after {:#?}", self.heard));
-        next.expect("an answer").expect("the stream goes on")
+        let next = next.unwrap_or_else(|_| panic!("no further response after {:#?}", self.heard));
+        next.expect("the stream failed")
+            .expect("the stream ended unexpectedly")
     }
 
-    /// Notes an answer that isn't about events.
+    /// Records a response that carries no events.
     async fn note(&mut self, what: &str) -> WatchResponse {
         let answer = self.next().await;
         let note = format!(
@@ -91,7 +92,7 @@ impl Talk {
         answer
     }
 
-    /// Notes so many events of a watch; those of one revision must come together.
+    /// Records `count` events of a watch. The events of one revision must arrive in one response.
     async fn note_events(&mut self, what: &str, count: usize) {
         let mut last = 0;
         let mut seen = 0;
@@ -107,7 +108,10 @@ impl Talk {
             });
             for event in &events {
                 let kv = event.kv.as_ref().expect("a key");
-                assert!(kv.mod_revision > last, "divided over answers: {event:?}");
+                assert!(
+                    kv.mod_revision > last,
+                    "a revision is split across responses: {event:?}"
+                );
                 assert!(header >= kv.mod_revision);
                 let note = format!(
                     "{what} {}: {:?} {} before {}",
@@ -176,7 +180,7 @@ impl Talk {
     }
 }
 
-/// All keys from `/w/` to before `/w0`.
+/// Returns a watch of the range from `/w/` to `/w0`, exclusive.
 fn prefix() -> WatchCreateRequest {
     WatchCreateRequest {
         key: "/w/".into(),
@@ -212,8 +216,8 @@ async fn talk(channel: Channel) -> Vec<String> {
         prev_kv: true,
         ..twice.clone()
     }));
-    talk.note("from the past").await;
-    talk.note_events("from the past", 4).await;
+    talk.note("historical").await;
+    talk.note_events("historical", 4).await;
     talk.ask(RequestUnion::CreateRequest(twice));
     talk.note("the same id").await;
     talk.ask(cancel(7));
@@ -253,7 +257,7 @@ async fn talk_of_one_key_and_the_past(talk: &mut Talk) {
     talk.put("/w/2/b", "3").await;
     talk.note_events("one key", 1).await;
 
-    // Not that of the removal, which an etcd before 3.4.36 forgets.
+    // Do not compact at the revision of the deletion, whose event etcd before 3.4.36 loses.
     let compact = CompactionRequest {
         revision: talk.revisions[3],
         ..CompactionRequest::default()
@@ -263,8 +267,8 @@ async fn talk_of_one_key_and_the_past(talk: &mut Talk) {
         start_revision: talk.revisions[1],
         ..prefix()
     }));
-    talk.note("what is compacted").await;
-    let ended = talk.note("what is compacted").await;
+    talk.note("below the compacted revision").await;
+    let ended = talk.note("below the compacted revision").await;
     assert_eq!(ended.compact_revision, talk.revisions[3]);
     talk.ask(RequestUnion::CreateRequest(WatchCreateRequest {
         start_revision: talk.revisions[3],
@@ -275,7 +279,7 @@ async fn talk_of_one_key_and_the_past(talk: &mut Talk) {
 }
 
 #[test]
-fn a_talk_over_watches_is_the_same_as_with_etcd() {
+fn watch_exchange_matches_etcd() {
     let cluster = Cluster::start(Options::nodes(3));
     let ours = run(async { talk(node(&cluster, 2)).await });
     let Some(etcd) = real_etcd() else {
@@ -285,9 +289,9 @@ fn a_talk_over_watches_is_the_same_as_with_etcd() {
     assert_eq!(ours, theirs);
 }
 
-/// A client takes an answer for progress as that of all that it watches by then, and would resume from there.
+/// A client applies a progress notification to all watches that exist at that time, and would resume from its revision.
 #[test]
-fn progress_is_that_of_all_watches() {
+fn progress_notification_covers_all_watches() {
     const PAST: usize = 300;
     let cluster = Cluster::start(Options::nodes(3));
     run(async {
@@ -295,14 +299,14 @@ fn progress_is_that_of_all_watches() {
         let mut first = None;
         for number in 0..PAST {
             let written = talk.kv.put(put("/past/a", number.to_string())).await;
-            let header = written.expect("an answer").into_inner().header;
+            let header = written.expect("the put failed").into_inner().header;
             first.get_or_insert(header.expect("a header").revision);
         }
         let progress = || RequestUnion::ProgressRequest(WatchProgressRequest {});
         for watch_id in 1..20 {
             let from_the_first = WatchCreateRequest {
                 key: "/past/a".into(),
-                start_revision: first.expect("it was written"),
+                start_revision: first.expect("the first write has a revision"),
                 watch_id,
                 ..WatchCreateRequest::default()
             };
@@ -316,7 +320,10 @@ fn progress_is_that_of_all_watches() {
                 told += answer.events.len();
                 if answer.watch_id == NO_WATCH {
                     marks += 1;
-                    assert!(!created || told == PAST, "{told} of {PAST} were told");
+                    assert!(
+                        !created || told == PAST,
+                        "only {told} of {PAST} events arrived before the progress notification"
+                    );
                 }
             }
             talk.ask(cancel(watch_id));

@@ -1,6 +1,6 @@
-//! A node dies at each place. All three nodes are armed with all places that none has died at yet: whoever comes to one
-//! dies there, and is started again with the rest. So it doesn't matter who leads what. Those where a state is on its
-//! way to a node come afterwards, one by one: a log must be cut behind that node first.
+//! A node crashes at each fail point. All three nodes are armed with every point that has not triggered yet. A node
+//! that reaches one crashes and is restarted with the remaining points, so leader placement does not matter. The
+//! snapshot transfer points follow one by one, because the log must first be truncated past the receiver's position.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,25 +12,26 @@ use caucus_tests::wait::{Stopwatch, pause, wait_for};
 use crate::traffic::{self, Traffic};
 use crate::{armed, said};
 
-/// Of all deaths together.
+/// The timeout for all crashes together.
 const LIMIT: Duration = Duration::from_secs(300);
-/// A node that has come to no place for so long is started again.
+/// The time after which a node that has reached no fail point is restarted.
 const TURN: Duration = Duration::from_secs(8);
-/// The same when only logs are to be cut: that is counted from a node's start, and takes a second each time.
+/// The same timeout when only log truncation points remain. Truncation is timed from a node's start and takes a second
+/// each time.
 const TURN_OF_CUTS: Duration = Duration::from_secs(40);
-/// Places where a state is on its way.
+/// The fail points of a snapshot transfer.
 const WHEN_SENT: [&str; 4] = [
     "snapshot-sending",
     "snapshot-receiving",
     "snapshot-installing",
     "snapshot-installed",
 ];
-/// Places that are come to when a log has grown by a lot. In the lives between two deaths that may take long.
+/// The fail points that are reached only after a log has grown substantially, which may take long between two crashes.
 const WHEN_CUT: [&str; 3] = ["log-purging", "log-purged", "snapshot-building"];
-/// Last words come through a pipe.
+/// The timeout for a crashed node's last output, which arrives through a pipe.
 const WORDS_LIMIT: Duration = Duration::from_secs(10);
 
-/// Numbers of places that no node has died at.
+/// The indexes of the fail points at which no node has crashed yet.
 type Wanted = BTreeSet<usize>;
 
 fn places(wanted: &Wanted, node: u32) -> String {
@@ -39,7 +40,7 @@ fn places(wanted: &Wanted, node: u32) -> String {
 }
 
 #[test]
-fn a_node_dies_at_each_place() {
+fn node_crashes_at_each_fail_point() {
     let all = 0..POINTS.len();
     let (sent, mut wanted): (Wanted, Wanted) =
         all.partition(|at| WHEN_SENT.contains(&POINTS[*at].name));
@@ -67,7 +68,7 @@ fn a_node_dies_at_each_place() {
         let left = || wanted.iter().map(|at| POINTS[*at].name);
         assert!(
             begun.elapsed() < LIMIT,
-            "left: {:?}",
+            "fail points not reached: {:?}",
             left().collect::<Vec<_>>()
         );
         match only_cuts && !wanted.is_empty() {
@@ -75,7 +76,8 @@ fn a_node_dies_at_each_place() {
             false => pause(),
         }
     }
-    // Some are still armed with what others have died at, and would die of it while the first one waits for them.
+    // Some nodes are still armed with points that have triggered elsewhere, and would crash while the first node waits
+    // for them.
     for node in cluster.nodes() {
         if cluster.is_up(node) {
             cluster.kill(node);
@@ -91,7 +93,7 @@ fn a_node_dies_at_each_place() {
     traffic.finish(&cluster);
 }
 
-/// The sender of a state dies, or who gets it.
+/// Crashes the sender or the receiver of a snapshot.
 fn dies_when_sent(cluster: &mut Cluster, traffic: &Traffic, at: usize) {
     let point = &POINTS[at];
     let victims = match point.name {
@@ -106,7 +108,7 @@ fn dies_when_sent(cluster: &mut Cluster, traffic: &Traffic, at: usize) {
     let places = armed(3, point, "die");
     let places = victims.contains(&3).then_some(&places[..]);
     let mut since: Option<Stopwatch> = None;
-    let dead = wait_for("a node to die on the way of a state", LIMIT, || {
+    let dead = wait_for("a node to crash during a snapshot transfer", LIMIT, || {
         if since.is_none_or(|since| since.elapsed() > 2 * TURN) {
             cluster.kill(3);
             traffic.await_progress();
@@ -126,16 +128,16 @@ fn dies_when_sent(cluster: &mut Cluster, traffic: &Traffic, at: usize) {
     cluster.await_ready(3);
 }
 
-/// The place at which a node has died; panics if it died of something else.
+/// Returns the fail point at which a node crashed. Panics if the node exited for another reason.
 fn died_at(cluster: &Cluster, node: u32) -> usize {
     let begun = Stopwatch::start();
-    wait_for("a dead node's last words", 2 * WORDS_LIMIT, || {
+    wait_for("the crashed node's last output", 2 * WORDS_LIMIT, || {
         let words = cluster.said(node);
         let at = POINTS
             .iter()
             .position(|point: &Point| words.contains(&said(point, "die")));
         if at.is_none() && begun.elapsed() > WORDS_LIMIT {
-            panic!("node {node} died of something else:\n{words}");
+            panic!("node {node} exited for another reason:\n{words}");
         }
         at
     })

@@ -1,9 +1,8 @@
-//! Nodes that die, stall for a second, or fail with an error, at each of the places that the code names
-//! (`caucus_planted::POINTS`), while clients are at work. Afterwards: nothing acknowledged is lost and nothing done
-//! twice, no transaction is half there, watchers were told all of it once, no lease that was kept alive has ended, and
-//! the cluster serves.
+//! Nodes crash, stall for a second or return an error at each fail point (`caucus_planted::POINTS`) under client load.
+//! Afterwards, no acknowledged write is lost or applied twice, no transaction is partially applied, watchers have
+//! received every change exactly once, no renewed lease has expired, and the cluster is available.
 //!
-//! A place that no node has come to fails these tests: what is armed is the list of all.
+//! All fail points are armed, and a fail point that no node reaches fails these tests.
 
 mod deaths;
 mod stalls;
@@ -14,33 +13,33 @@ mod transfers;
 use caucus_planted::{POINTS, Point};
 use caucus_tests::sources;
 
-/// The number of times that a place is passed before a node fails there: those that every node passes as it
-/// starts are to be met under load.
+/// Returns the number of times that a node passes a fail point before it triggers. Points that every node passes at
+/// startup must trigger under load instead.
 fn passes(point: &Point) -> u32 {
     match point.name {
         "log-writing" | "log-written" | "log-synced" | "state-applying" | "state-applied" => 40,
         "router-answered" => 20,
-        // One of each group as it starts, and then some.
+        // Skip one per group at startup, and a few more.
         "snapshot-building" => 12,
         _ => 0,
     }
 }
 
-/// As the environment of a node says it.
+/// Formats a fail point for a node's environment.
 fn armed(node: u32, point: &Point, action: &str) -> String {
     let (name, passes) = (point.name, passes(point));
     format!("{node}/{name}={action}@{passes}")
 }
 
-/// The line of a node when it comes to a place.
+/// Returns the line that a node logs when it triggers a fail point.
 fn said(point: &Point, action: &str) -> String {
     format!("fail point: {}={action}", point.name)
 }
 
 #[test]
-fn the_table_names_each_place() {
-    let path = sources::root().join("docs/testing.md");
-    let page = std::fs::read_to_string(path).expect("there is a page about tests");
+fn docs_list_every_fail_point() {
+    let path = sources::root().join("docs/internals/testing.md");
+    let page = std::fs::read_to_string(path).expect("failed to read docs/internals/testing.md");
     let mut missing = Vec::new();
     for point in POINTS {
         let row = format!("| `{}` |", point.name);
@@ -52,5 +51,8 @@ fn the_table_names_each_place() {
             missing.push(point.name);
         }
     }
-    assert!(missing.is_empty(), "not in docs/testing.md: {missing:?}");
+    assert!(
+        missing.is_empty(),
+        "not in docs/internals/testing.md: {missing:?}"
+    );
 }

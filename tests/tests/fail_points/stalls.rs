@@ -1,5 +1,5 @@
-//! Nodes that stall for a second at each place, or fail there with an error. Two of three nodes stall, the third one
-//! fails where it can; each place is met once by each node, if it comes there.
+//! Nodes stall for a second or return an error at each fail point. Two of the three nodes stall, and the third fails
+//! wherever a point can fail. Each point triggers once on each node that reaches it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,21 +11,22 @@ use caucus_tests::wait::{Stopwatch, pause, wait_until};
 use crate::traffic::{self, Traffic};
 use crate::{armed, said};
 
-/// Of all places together.
+/// The timeout for all fail points together.
 const LIMIT: Duration = Duration::from_secs(240);
-/// A node that has come to no place for so long is started again: what only comes with that comes.
+/// The time without a new fail point after which a node is restarted, because some points are reached only after a
+/// restart.
 const TURN: Duration = Duration::from_secs(8);
-/// To fail there stops replicas until the node is started again: they come last, alone.
+/// The fail points at which an error stops replicas until the node restarts. They are tested last, one at a time.
 const STOPS: [&str; 2] = ["log-writing", "state-applying"];
 
 fn stops(point: &Point) -> bool {
     STOPS.contains(&point.name)
 }
 
-/// The events that are to be seen yet: a place, and what happens there.
+/// The pairs of fail point and action that have not triggered yet.
 type Wanted = BTreeSet<(usize, &'static str)>;
 
-/// The actions of a node at the places that are wanted.
+/// Returns a node's armed actions for the remaining fail points.
 fn places(wanted: &Wanted, node: u32) -> String {
     let fails = node == 3;
     let all = wanted.iter().filter(|(_, action)| {
@@ -36,7 +37,7 @@ fn places(wanted: &Wanted, node: u32) -> String {
 }
 
 #[test]
-fn nodes_stall_or_fail_at_each_place() {
+fn nodes_stall_or_fail_at_each_fail_point() {
     let mut wanted = Wanted::new();
     for (at, point) in POINTS.iter().enumerate() {
         wanted.insert((at, "stall"));
@@ -45,7 +46,7 @@ fn nodes_stall_or_fail_at_each_place() {
         }
     }
     let each: Vec<String> = (1..=3).map(|node| places(&wanted, node)).collect();
-    // A leader that stalls for a second goes on leading, and comes to the places behind.
+    // With this timeout, a leader that stalls for a second stays leader and reaches the later fail points.
     let options = traffic::options().set("raft.election_timeout_ms_max=1400");
     let mut cluster = Cluster::start(options.armed(&each.join(",")));
     let traffic = Traffic::start(&cluster);
@@ -61,7 +62,7 @@ fn nodes_stall_or_fail_at_each_place() {
             since = Stopwatch::start();
         }
         if since.elapsed() > TURN {
-            // Elections, recoveries and states that are sent come with nodes that come back.
+            // A node restart causes elections, recovery and snapshot transfers.
             cluster.kill(next);
             traffic.await_progress();
             traffic.cut_logs();
@@ -73,7 +74,7 @@ fn nodes_stall_or_fail_at_each_place() {
         let left = || wanted.iter().map(|(at, action)| (POINTS[*at].name, action));
         assert!(
             begun.elapsed() < LIMIT,
-            "left: {:?}",
+            "fail points not reached: {:?}",
             left().collect::<Vec<_>>()
         );
         pause();
@@ -85,7 +86,7 @@ fn nodes_stall_or_fail_at_each_place() {
     traffic.finish(&cluster);
 }
 
-/// Its replicas stop; the others go on without it, and it with them when it is started again.
+/// The node's replicas stop, and the other nodes continue without it. The node rejoins after a restart.
 fn fail_and_revive(cluster: &mut Cluster, point: &Point, node: u32, traffic: &Traffic) {
     cluster.kill(node);
     cluster.revive_armed(node, Some(&armed(node, point, "fail")));

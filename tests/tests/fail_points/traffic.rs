@@ -1,4 +1,4 @@
-//! Clients of all that has a place to fail at, who remember what they were told.
+//! Workloads that exercise every fail point and record the responses that they receive.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,28 +18,28 @@ use serde_json::{Value, json};
 use crate::transfers::{self, Told};
 
 const WRITERS: usize = 3;
-/// Of a value that makes a log long.
+/// The size of the values that grow a Raft log.
 const LARGE_BYTES: usize = 128 << 10;
-/// So many of them, and a log has been cut behind whoever wasn't there.
+/// The number of large values after which a log is truncated past the position of a node that is down.
 const CUT_VALUES: u64 = 48;
-/// A node looks at the length of its logs every second, and cuts one at the second look if no more than what is kept has
-/// come between.
+/// The time that a truncation takes. A node checks its log sizes every second, and truncates a log at the second check
+/// unless more than the retained size was appended in between.
 const CUT_TAKES: Duration = Duration::from_secs(4);
-/// A cluster without a majority writes none.
+/// The timeout for writing the large values, which a cluster without a quorum cannot accept.
 const CUT_LIMIT: Duration = Duration::from_secs(30);
-/// Longer than most leaders are away.
+/// The TTL of the renewed lease. It exceeds most leader outages.
 const KEPT_TTL_S: u64 = 30;
-/// A stream that says nothing for so long is opened anew.
+/// The idle time after which a stream is reopened.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// A cluster whose logs are soon so long that they are cut.
+/// Returns the options of a cluster that truncates its logs early.
 pub(crate) fn options() -> Options {
     Options::nodes(3)
         .set("raft.log_bytes_max=1048576")
         .set("raft.log_bytes_kept=524288")
 }
 
-/// The clients of all nodes: who finds nobody at one goes to the next.
+/// A client that fails over to the next node when a request fails.
 struct Clients {
     addresses: Vec<String>,
     at: usize,
@@ -61,7 +61,7 @@ impl Clients {
         self.client = Client::new(&self.addresses[self.at]);
     }
 
-    /// An answer that isn't a refusal.
+    /// Sends a POST and returns the response body on success.
     fn post(&mut self, target: &str, body: &Value) -> Option<Value> {
         match self.client.try_send("POST", target, body) {
             Ok(answer) if answer.status < 300 => Some(answer.json()),
@@ -73,7 +73,7 @@ impl Clients {
     }
 }
 
-/// All clients at work.
+/// All running workloads.
 pub(crate) struct Traffic {
     load: Load,
     stop: Arc<AtomicBool>,
@@ -84,7 +84,7 @@ pub(crate) struct Traffic {
     filling: Arc<Filling>,
 }
 
-/// The speed at which logs fill.
+/// Controls the rate at which the logs grow.
 #[derive(Default)]
 struct Filling {
     in_haste: AtomicBool,
@@ -100,9 +100,9 @@ impl Traffic {
         let from = kv::put(&mut client, "/old/a/key", &json!(2));
         let from = from["revision"].as_u64().expect("a number");
         let body = json!({ "revision": from });
-        // Nodes may stall already, at one place after the other.
+        // Nodes may already be stalling at several fail points in a row.
         let compacted = client.post("/v1/compact?timeout=30", &body);
-        // The second: an attempt before had done it, and its answer came too late.
+        // 410 means that an earlier attempt succeeded but its response arrived too late.
         assert!([200, 410].contains(&compacted.status), "{compacted:?}");
 
         let stop = Arc::new(AtomicBool::new(false));
@@ -138,12 +138,13 @@ impl Traffic {
         }
     }
 
-    /// Waits until the cluster has served each writer for a while.
+    /// Waits until each writer has made progress.
     pub(crate) fn await_progress(&self) {
         self.load.await_progress(20, LIMIT);
     }
 
-    /// Gives a log time to be cut behind a node that is away, so that it is sent a state when it comes back.
+    /// Waits for a log to be truncated past the position of a node that is down, so that the node receives a snapshot
+    /// when it restarts.
     pub(crate) fn cut_logs(&self) {
         let begun = Stopwatch::start();
         let values = || self.filling.values.load(Ordering::Relaxed);
@@ -159,18 +160,19 @@ impl Traffic {
         }
     }
 
-    /// All nodes are up again: waits until the cluster serves, ends the traffic, and holds what there is against what was told.
+    /// Waits until the cluster is available, stops the workloads, and checks the stored data against the recorded
+    /// responses. All nodes must be running.
     pub(crate) fn finish(self, cluster: &Cluster) {
         self.await_progress();
         let mut client = cluster.client(1);
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.others {
-            thread.join().expect("a client that ended well");
+            thread.join().expect("a client panicked");
         }
-        // Nobody keeps it alive any more, and the rest may take longer than it lives.
+        // Check the lease first: its keepalives have stopped, and the other checks may outlast its TTL.
         self.kept.check(&mut client);
         let ledgers = self.load.finish();
-        let mut told = self.told.lock().expect("nobody has it any more");
+        let mut told = self.told.lock().expect("the mutex is not poisoned");
         told.await_unlocked(&mut client, LIMIT);
         assert!(told.done.len() > 50, "only {} transfers", told.done.len());
         for node in cluster.nodes() {
@@ -180,13 +182,13 @@ impl Traffic {
                 .for_each(|ledger| ledger.check(&mut client, &who));
             told.check(&mut client, &who);
         }
-        // Who is told of this was told of all before.
+        // A watcher that receives this write has received all earlier ones.
         let end = kv::put(&mut client, &transfers::log(u64::MAX), &json!("end"));
         let end = end["revision"].as_u64().expect("a number");
         for watcher in self.watchers {
             watcher.check(&told, end);
         }
-        wait_until("leases to end that nobody keeps alive", LIMIT, || {
+        wait_until("leases without keepalives to expire", LIMIT, || {
             kv::list(&mut client, "/ending/").is_empty()
         });
     }
@@ -197,14 +199,15 @@ type Turn = Box<dyn FnMut() + Send>;
 fn transfer(addresses: &[String], told: &Arc<Mutex<Told>>) -> Turn {
     let (mut clients, told) = (Clients::new(addresses), told.clone());
     Box::new(move || {
-        let mut told = told.lock().expect("no panic under this lock");
+        let mut told = told.lock().expect("the mutex is not poisoned");
         if !told.transfer(&mut clients.client) {
             clients.next();
         }
     })
 }
 
-/// Large values in one directory, so in one group: a node that was away for a little finds its log cut.
+/// Writes large values to one directory, and so to one group, so that even a short outage leaves a node behind the
+/// truncated log.
 fn fill_logs(addresses: &[String], filling: &Arc<Filling>) -> Turn {
     let (mut clients, mut turn) = (Clients::new(addresses), 0_u64);
     let filling = filling.clone();
@@ -230,7 +233,7 @@ fn fill_logs(addresses: &[String], filling: &Arc<Filling>) -> Turn {
     })
 }
 
-/// Leases with keys in several groups, that nobody keeps alive.
+/// Grants leases with keys in several groups and lets them expire.
 fn let_leases_end(addresses: &[String]) -> Turn {
     let (mut clients, mut turn) = (Clients::new(addresses), 0_u64);
     Box::new(move || {
@@ -238,7 +241,7 @@ fn let_leases_end(addresses: &[String]) -> Turn {
         let Some(lease) = grant(&mut clients, 1) else {
             return;
         };
-        // Every other one has no keys: it ends at home alone, by other steps.
+        // Every other lease has no keys, so it expires in its home group alone, on a different code path.
         for directory in 0..3 * (turn % 2) {
             let key = format!("/ending/{}/k{turn}", (turn + directory) % 7);
             let target = format!("{}?lease={lease}", kv::path(&key));
@@ -256,17 +259,17 @@ fn grant(clients: &mut Clients, ttl: u64) -> Option<String> {
     Some(granted["lease"].as_str().expect("a lease").to_owned())
 }
 
-/// A lease that is kept alive, and what became of those before it.
+/// A renewed lease, and the losses among its predecessors.
 #[derive(Default)]
 struct Kept {
     lease: Mutex<Option<Held>>,
-    /// Leases that were gone before their time.
+    /// The leases that ended before their TTL expired.
     lost: Mutex<Vec<String>>,
 }
 
 struct Held {
     lease: String,
-    /// Runs since the last keepalive that was answered was sent.
+    /// The time since the last acknowledged keepalive was sent.
     since: Stopwatch,
 }
 
@@ -277,7 +280,7 @@ impl Held {
         Some(Held { lease, since })
     }
 
-    /// A cluster may be away for so long that nobody can keep it alive; only then may it be gone.
+    /// Whether the TTL has elapsed. The lease may be gone only if an outage prevented keepalives for that long.
     fn had_its_time(&self) -> bool {
         self.since.elapsed() >= Duration::from_secs(KEPT_TTL_S)
     }
@@ -285,11 +288,14 @@ impl Held {
 
 impl Kept {
     fn check(&self, client: &mut Client) {
-        let lost = self.lost.lock().expect("nobody has it any more");
-        assert!(lost.is_empty(), "gone before their time: {lost:?}");
-        let held = self.lease.lock().expect("nobody has it any more");
-        let held = held.as_ref().expect("one was granted");
-        let shown = wait_for("an answer about the lease", LIMIT, || {
+        let lost = self.lost.lock().expect("the mutex is not poisoned");
+        assert!(
+            lost.is_empty(),
+            "leases ended before their TTL expired: {lost:?}"
+        );
+        let held = self.lease.lock().expect("the mutex is not poisoned");
+        let held = held.as_ref().expect("a lease was granted");
+        let shown = wait_for("a response about the lease", LIMIT, || {
             let path = format!("/v1/leases/{}", held.lease);
             let shown = client.request("GET", &path, &[], b"");
             shown.ok().filter(|answer| !answer.is_retryable())
@@ -305,7 +311,7 @@ impl Kept {
 fn keep_alive(addresses: &[String], kept: &Arc<Kept>) -> Turn {
     let (mut clients, kept) = (Clients::new(addresses), kept.clone());
     Box::new(move || {
-        let mut held = kept.lease.lock().expect("no panic under this lock");
+        let mut held = kept.lease.lock().expect("the mutex is not poisoned");
         let Some(now) = &mut *held else {
             *held = Held::get(&mut clients);
             return;
@@ -318,9 +324,12 @@ fn keep_alive(addresses: &[String], kept: &Arc<Kept>) -> Turn {
             } else {
                 if !now.had_its_time() {
                     let lost = format!("{} after {:?}", now.lease, now.since.elapsed());
-                    kept.lost.lock().expect("no panic under it").push(lost);
+                    kept.lost
+                        .lock()
+                        .expect("the mutex is not poisoned")
+                        .push(lost);
                 }
-                // Until there is another, the check finds this one, which had its time.
+                // Until a new lease is granted, the final check sees this one, whose TTL has elapsed.
                 if let Some(next) = Held::get(&mut clients) {
                     *now = next;
                 }
@@ -330,25 +339,25 @@ fn keep_alive(addresses: &[String], kept: &Arc<Kept>) -> Turn {
     })
 }
 
-/// Asks for what isn't kept any more; whoever answers must say so.
+/// Watches from a compacted revision. Any node that responds must report the compaction.
 fn read_what_is_compacted(addresses: &[String], old: u64) -> Turn {
     let (addresses, mut turn) = (addresses.to_vec(), 0);
     Box::new(move || {
         turn += 1;
         let address = &addresses[turn % addresses.len()];
         let query = format!("/v1/watch?prefix={}&from={old}", encoded("/old/"));
-        // Told at once, or as the end of the stream.
+        // The error arrives either immediately or at the end of the stream.
         if let Ok(Ok(mut watching)) = Messages::try_open(address, &query, None) {
             watching.set_patience(PATIENCE);
             let message = watching.message().ok().flatten();
             let changes = message.is_some_and(|message| message["event"] == "changes");
-            assert!(!changes, "it was told of what is compacted");
+            assert!(!changes, "a watch received compacted changes");
         }
         (0..20).for_each(|_| pause());
     })
 }
 
-/// A watcher of all transfers at one node.
+/// A watcher of all transfers on one node.
 struct Watcher {
     who: String,
     end: Arc<AtomicU64>,
@@ -380,30 +389,30 @@ impl Watcher {
     fn check(self, told: &Told, end: u64) {
         self.end.store(end, Ordering::Relaxed);
         let who = &self.who;
-        wait_until("a watcher to be told all", LIMIT, || {
+        wait_until("the watcher to receive all changes", LIMIT, || {
             self.thread.is_finished()
         });
         let seen = self
             .thread
             .join()
-            .unwrap_or_else(|_| panic!("{who}: a watcher"));
+            .unwrap_or_else(|_| panic!("{who}: the watcher panicked"));
         for number in &told.done {
             let key = transfers::log(*number);
-            assert!(seen.contains_key(&key), "{who}: not told of {key}");
+            assert!(seen.contains_key(&key), "{who}: no event for {key}");
         }
     }
 }
 
 struct Follower {
     address: String,
-    /// All up to here has been told.
+    /// The revision up to which all changes have been received.
     at: u64,
-    /// By key, when; each is written once.
+    /// The revision of each received key. Each key is written once.
     seen: BTreeMap<String, u64>,
 }
 
 impl Follower {
-    /// One stream, until it ends.
+    /// Consumes one stream until it ends.
     fn follow(&mut self, until: &AtomicU64, stop: &AtomicBool) {
         let query = format!("/v1/watch?prefix={}", encoded("/log/"));
         let Ok(Ok(mut watching)) = Messages::try_open(&self.address, &query, Some(self.at)) else {
@@ -429,7 +438,7 @@ impl Follower {
         for change in message["changes"].as_array().expect("changes") {
             let key = change["key"].as_str().expect("a key").to_owned();
             let before = self.seen.insert(key, revision);
-            assert_eq!(before, None, "told twice: {change}");
+            assert_eq!(before, None, "duplicate event: {change}");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! A node dies at each step of a transaction over groups, in a cluster of its own: the keys are unlocked soon.
+//! A node crashes at each step of a cross-group transaction, each time in a new cluster. The keys must be unlocked
+//! promptly.
 
 use std::time::Duration;
 
@@ -8,20 +9,20 @@ use caucus_tests::{Cluster, Options};
 use crate::armed;
 use crate::transfers::Told;
 
-/// So long may keys stay locked after the death of a node.
+/// The maximum time that keys may stay locked after a node crashes.
 const UNLOCK_LIMIT: Duration = Duration::from_secs(5);
-/// More transfers than a node's groups need to get to any step.
+/// An upper bound on the transfers that a node's groups need to reach any step.
 const TRANSFERS_MAX: u64 = 500;
 
-/// Up to the decision, and after it.
+/// Returns the fail points before the commit decision, and those from the decision on.
 fn steps() -> (Vec<&'static Point>, Vec<&'static Point>) {
-    // Nobody comes to a recovery by itself: the other tests do.
+    // Recovery is reached only after another failure, so the other tests cover it.
     let steps = POINTS
         .iter()
         .filter(|point| point.name.starts_with("txn-") && point.name != "txn-recovering");
     let steps: Vec<&Point> = steps.collect();
     let decided = steps.iter().position(|point| point.name == "txn-decided");
-    let (before, after) = steps.split_at(decided.expect("it is one of them"));
+    let (before, after) = steps.split_at(decided.expect("txn-decided is a fail point"));
     (before.to_vec(), after.to_vec())
 }
 
@@ -35,11 +36,11 @@ fn dies_at(step: &Point) {
         let name = step.name;
         assert!(
             told.sent() < TRANSFERS_MAX,
-            "{name}: no transfer gets there"
+            "{name}: no transfer reached this fail point"
         );
         told.transfer(&mut client);
     }
-    // All keys, and so all that the dead node left locked.
+    // This covers all keys, including those that the crashed node left locked.
     told.await_unlocked(&mut cluster.client(3), UNLOCK_LIMIT);
     told.check(&mut cluster.client(3), step.name);
     cluster.revive(victim);
@@ -52,6 +53,6 @@ fn a_coordinator_dies_before_the_decision() {
 }
 
 #[test]
-fn a_node_dies_after_the_decision() {
+fn node_crashes_after_the_commit_decision() {
     steps().1.into_iter().for_each(dies_at);
 }

@@ -1,4 +1,5 @@
-//! Transfers between accounts of all groups: each is wholly there or wholly not, and what its client was told is true.
+//! Transfers between accounts in all groups. Each transfer is atomic, and the outcome reported to its client is
+//! correct.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,12 +15,12 @@ fn account(number: u64) -> String {
     format!("/fail/{}/balance", number % ACCOUNTS)
 }
 
-/// The key with which a transfer says that it was done.
+/// Returns the log key that a transfer writes when it commits.
 pub(crate) fn log(number: u64) -> String {
     format!("/log/{number}/entry")
 }
 
-/// Moves one from an account to another, and says so in a third place.
+/// Returns a transaction that moves one unit between two accounts and records the transfer under a third key.
 fn transfer(number: u64) -> Value {
     let (from, to) = (account(number), account(number * 5 + 1));
     json!({"then": [
@@ -29,7 +30,7 @@ fn transfer(number: u64) -> Value {
     ]})
 }
 
-/// The answers to clients.
+/// The outcomes that were reported for the transfers.
 #[derive(Default)]
 pub(crate) struct Told {
     sent: u64,
@@ -38,7 +39,7 @@ pub(crate) struct Told {
 }
 
 impl Told {
-    /// Sends the next transfer; whether it is told to be done.
+    /// Sends the next transfer and returns whether it was acknowledged.
     pub(crate) fn transfer(&mut self, client: &mut Client) -> bool {
         let number = self.sent;
         self.sent += 1;
@@ -48,17 +49,17 @@ impl Told {
                 self.refused.insert(number);
                 false
             }
-            // Unknown, or no answer at all.
+            // The outcome is unknown, or no response arrived.
             Some(_) | None => false,
         }
     }
 
-    /// The number of transfers that were sent.
+    /// Returns the number of transfers sent.
     pub(crate) fn sent(&self) -> u64 {
         self.sent
     }
 
-    /// Waits until no key is locked any more: all accounts and all entries can be read, and each account be written.
+    /// Waits until no key is locked: all accounts and log entries are readable, and every account is writable.
     pub(crate) fn await_unlocked(&mut self, client: &mut Client, limit: Duration) {
         let all = json!({"then": [{"get": {"prefix": "/fail/"}}, {"get": {"prefix": "/log/"}}]});
         wait_until("keys to be unlocked", limit, || {
@@ -67,8 +68,8 @@ impl Told {
         });
     }
 
-    /// Balances follow from the log; who was told that it is done finds it there, and who was told that
-    /// it is not doesn't.
+    /// Asserts that the balances match the log, that every acknowledged transfer is in the log, and that no rejected
+    /// transfer is.
     pub(crate) fn check(&self, client: &mut Client, who: &str) {
         let entries = kv::list(client, "/log/");
         let mut expected: BTreeMap<String, i64> = BTreeMap::new();
@@ -93,9 +94,12 @@ impl Told {
         let lost: Vec<_> = self.done.difference(&logged).collect();
         assert!(
             lost.is_empty(),
-            "{who}: acknowledged and not there: {lost:?}"
+            "{who}: acknowledged transfers are missing: {lost:?}"
         );
         let ghosts: Vec<_> = self.refused.intersection(&logged).collect();
-        assert!(ghosts.is_empty(), "{who}: refused and there: {ghosts:?}");
+        assert!(
+            ghosts.is_empty(),
+            "{who}: rejected transfers were applied: {ghosts:?}"
+        );
     }
 }

@@ -1,12 +1,13 @@
-//! Programs in Go, built where Cargo keeps what tests write. Nothing is written into the repository.
+//! Builds Go programs in Cargo's temporary directory for tests. Nothing is written to the repository.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-/// As in the modules' `go.mod`.
+/// The minimum Go minor version, as in the modules' `go.mod`.
 const MINOR_MIN: u32 = 26;
 
-/// Builds a package of a module below `tests/`; an error says why this machine can't. Panics if the program is wrong.
+/// Builds a package of a module under `tests/`. Returns an error if the host lacks a prerequisite. Panics if the
+/// program does not compile.
 pub(super) fn program(module: &str, package: &str) -> Result<PathBuf, String> {
     let module = Path::new(env!("CARGO_MANIFEST_DIR")).join(module);
     let version = go(&module, &["env", "GOVERSION"]).ok();
@@ -17,10 +18,10 @@ pub(super) fn program(module: &str, package: &str) -> Result<PathBuf, String> {
         .and_then(|rest| rest.split('.').next()?.parse::<u32>().ok());
     if minor.is_none_or(|minor| minor < MINOR_MIN) {
         return Err(format!(
-            "there is no Go 1.{MINOR_MIN} to build etcd's client with"
+            "Go 1.{MINOR_MIN} is required to build etcd's client"
         ));
     }
-    // Loads all modules: this fails without a network, and for nothing else that isn't a mistake of ours.
+    // Load all modules. Without a network this is a skip; any other failure is a bug in this repository.
     let loaded = go(&module, &["list", "-deps", package]).map_err(|error| error.to_string())?;
     let why = said(&loaded);
     let is_away = [
@@ -30,14 +31,16 @@ pub(super) fn program(module: &str, package: &str) -> Result<PathBuf, String> {
         "module lookup disabled",
     ];
     if is_away.iter().any(|sign| why.contains(sign)) {
-        return Err("etcd's client isn't on this machine, nor a way to Go's modules".to_owned());
+        return Err(
+            "etcd's client is not cached, and the Go modules cannot be downloaded".to_owned(),
+        );
     }
     assert!(loaded.status.success(), "{why}");
     let name = package.rsplit('/').nth(1).unwrap_or("checks");
     let file = module.file_name().expect("a folder").to_string_lossy();
     let built = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("go-{file}-{name}"));
-    let to = built.to_str().expect("a plain path");
-    let done = go(&module, &["build", "-o", to, package]).expect("it started before");
+    let to = built.to_str().expect("the path is valid UTF-8");
+    let done = go(&module, &["build", "-o", to, package]).expect("failed to start go");
     assert!(done.status.success(), "{}", said(&done));
     Ok(built)
 }
@@ -46,7 +49,7 @@ fn go(module: &Path, args: &[&str]) -> std::io::Result<Output> {
     Command::new("go")
         .current_dir(module)
         .env("GOFLAGS", "-mod=readonly -buildvcs=false")
-        // What is there, instead of a newer one from the network.
+        // Use the installed toolchain instead of downloading a newer one.
         .env("GOTOOLCHAIN", "local")
         .env("CGO_ENABLED", "0")
         .args(args)

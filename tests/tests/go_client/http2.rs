@@ -1,4 +1,4 @@
-//! HTTP/2 with nothing hidden: a request has the fields that the test gives.
+//! A low-level HTTP/2 client. A request has exactly the header fields that the test supplies.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 const FRAME_BYTES_MAX: usize = 16 << 10;
-/// A server that has nothing else to say may go on so for ever.
+/// The maximum number of consecutive pings. An idle server could send pings forever.
 const PINGS_MAX: usize = 30;
 
 const DATA: u8 = 0;
@@ -21,23 +21,23 @@ const ACK: u8 = 1;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
-/// A field of HPACK's static table, which `:status: 200` is.
+/// The index of `:status: 200` in HPACK's static table.
 const STATUS_200: u8 = 0x88;
 
-/// A frame from the server, as far as tests ask.
+/// A frame from the server, reduced to what the tests need.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Told {
-    /// The answer to this stream begins; whether it is a 200.
+    /// The response headers of this stream, and whether the status is 200.
     Answer(u32, bool),
-    /// A piece of a body.
+    /// A chunk of a response body.
     Body(Vec<u8>),
-    /// This stream was refused.
+    /// The server reset this stream.
     Reset(u32),
-    /// The connection ends.
+    /// The connection was closed.
     End,
 }
 
-/// One connection.
+/// An HTTP/2 connection.
 pub(super) struct Http2 {
     stream: TcpStream,
     next: u32,
@@ -51,17 +51,22 @@ impl Http2 {
             .expect("a socket");
         let mut http2 = Http2 { stream, next: 1 };
         let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-        http2.stream.write_all(preface).expect("it is read");
+        http2
+            .stream
+            .write_all(preface)
+            .expect("failed to send the preface");
         http2.send(SETTINGS, 0, 0, &[]);
         http2
     }
 
     fn send(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
         let frame = frame(kind, flags, stream, payload);
-        self.stream.write_all(&frame).expect("it is read");
+        self.stream
+            .write_all(&frame)
+            .expect("failed to send the frame");
     }
 
-    /// Starts a gRPC call and sends each message in a frame of its own, all in one write. Returns the stream.
+    /// Starts a gRPC call and sends each message in its own frame, all in one write. Returns the stream id.
     pub(super) fn call(&mut self, method: &str, messages: impl Iterator<Item = Vec<u8>>) -> u32 {
         let stream = self.next;
         self.next += 2;
@@ -76,11 +81,13 @@ impl Http2 {
             let message = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
             out.extend(frame(DATA, 0, stream, &message));
         }
-        self.stream.write_all(&out).expect("it is read");
+        self.stream
+            .write_all(&out)
+            .expect("failed to send the frames");
         stream
     }
 
-    /// Starts gRPC calls and cancels each at once, all in one write.
+    /// Starts gRPC calls and cancels each one immediately, all in one write.
     pub(super) fn cancel_calls(&mut self, method: &str, count: usize) {
         const CANCEL: u32 = 8;
         let mut out = Vec::new();
@@ -94,12 +101,14 @@ impl Http2 {
             out.extend(frame(RESET, 0, self.next, &CANCEL.to_be_bytes()));
             self.next += 2;
         }
-        self.stream.write_all(&out).expect("it is read");
+        self.stream
+            .write_all(&out)
+            .expect("failed to send the frames");
     }
 
-    /// Sends `GET` with this `:authority`, as it is to be written in HPACK; its stream.
+    /// Sends a `GET` with this HPACK-encoded `:authority`. Returns the stream id.
     pub(super) fn get(&mut self, target: &str, authority: &[u8]) -> u32 {
-        // `:method: GET`, `:scheme: http`, and a `:path` that isn't kept.
+        // `:method: GET`, `:scheme: http`, and a `:path` without indexing.
         let mut block = vec![0x82, 0x86, 0x04];
         block.extend(text(target.as_bytes()));
         block.extend_from_slice(authority);
@@ -121,7 +130,7 @@ impl Http2 {
         stream
     }
 
-    /// The next thing that a test may want to know.
+    /// Returns the next frame that is relevant to a test.
     pub(super) fn next(&mut self) -> Told {
         let mut pings = 0;
         loop {
@@ -143,9 +152,9 @@ impl Http2 {
                 PING if head[4] == 0 => {
                     self.send(PING, 1, 0, &payload);
                     pings += 1;
-                    assert!(pings < PINGS_MAX, "the server says nothing but pings");
+                    assert!(pings < PINGS_MAX, "the server sends only pings");
                 }
-                // Settings, windows.
+                // Ignore settings and window updates.
                 _ => {}
             }
         }
@@ -173,11 +182,11 @@ fn end(error: &io::Error) -> Told {
         error.kind(),
         ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset
     );
-    assert!(is_end, "the server says nothing: {error}");
+    assert!(is_end, "failed to read a frame: {error}");
     Told::End
 }
 
-/// A string of HPACK, as it is.
+/// Encodes an HPACK string literal without Huffman coding.
 pub(super) fn text(value: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     let mut rest = value.len();

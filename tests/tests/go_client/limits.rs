@@ -1,4 +1,4 @@
-//! Requests over HTTP/2 that are at the edge of what it allows, and connections without any.
+//! HTTP/2 requests at the protocol's limits, and idle connections.
 
 use caucus_tests::kv;
 use caucus_tests::{Cluster, Options};
@@ -6,9 +6,9 @@ use serde_json::json;
 
 use super::http2::{Http2, Told, text};
 
-/// A literal `:authority` that gets into the table of both sides.
+/// A literal `:authority` that is added to the dynamic table.
 const KEPT_AUTHORITY: u8 = 0x41;
-/// The newest entry of that table.
+/// The newest entry of the dynamic table.
 const NEWEST: &[u8] = &[0x80 | 62];
 
 fn authority(value: &[u8]) -> Vec<u8> {
@@ -16,7 +16,7 @@ fn authority(value: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn http2_is_used_to_its_limits() {
+fn http2_edge_cases_are_served() {
     let cluster = Cluster::start(Options::nodes(1));
     an_authority_may_be_anything(&cluster);
     long_keys_are_listed_in_pages(&cluster);
@@ -24,7 +24,7 @@ fn http2_is_used_to_its_limits() {
     a_burst_of_cancelled_calls_keeps_the_connection(&cluster);
 }
 
-/// A connection that has received the server's settings.
+/// Returns a connection that has received the server's settings.
 fn established(cluster: &Cluster) -> Http2 {
     let mut http2 = Http2::open(&cluster.address(1));
     let stream = http2.get("/healthz", &authority(b"127.0.0.1"));
@@ -33,11 +33,11 @@ fn established(cluster: &Cluster) -> Http2 {
     http2
 }
 
-/// etcd's Go client sends all keepalives that are due in one loop, a frame for each.
+/// etcd's Go client sends all due keepalives in one loop, one frame each.
 fn a_burst_of_keepalives_is_answered(cluster: &Cluster) {
     const KEEPALIVES: usize = 10_000;
     let mut http2 = established(cluster);
-    // Each `LeaseKeepAliveRequest` names another lease, in a varint of three bytes.
+    // Each `LeaseKeepAliveRequest` names a different lease, as a three-byte varint.
     let request = |n: usize| vec![0x08, n as u8 | 0x80, (n >> 7) as u8 | 0x80, 1];
     let stream = http2.call(
         "/etcdserverpb.Lease/LeaseKeepAlive",
@@ -71,7 +71,7 @@ fn a_burst_of_cancelled_calls_keeps_the_connection(cluster: &Cluster) {
     }
 }
 
-/// As gRPC's libraries let their users name anything.
+/// gRPC libraries let their users set any `:authority`.
 fn an_authority_may_be_anything(cluster: &Cluster) {
     let mut http2 = Http2::open(&cluster.address(1));
     for value in [
@@ -86,12 +86,12 @@ fn an_authority_may_be_anything(cluster: &Cluster) {
             assert!(matches!(http2.next(), Told::Body(_)));
         }
     }
-    // `http2` refuses a request for what is wrong beside.
+    // `http2` still rejects a request that is invalid for another reason.
     let stream = http2.get("", &authority(b"127.0.0.1:2379"));
     assert_eq!(http2.next(), Told::Reset(stream));
 }
 
-/// The prefix and the cursor of such a page have some 18 KB, as they are escaped.
+/// The percent-encoded prefix and cursor of such a page take about 18 KB.
 fn long_keys_are_listed_in_pages(cluster: &Cluster) {
     let mut client = cluster.client(1);
     let prefix = "/".to_owned() + &"é".repeat(1950);
@@ -104,7 +104,10 @@ fn long_keys_are_listed_in_pages(cluster: &Cluster) {
     let cursor = cursor.unwrap_or_else(|| panic!("no cursor: {}", first.text()));
     let mut http2 = Http2::open(&cluster.address(1));
     let target = format!("{all}&cursor={cursor}");
-    assert!(target.len() > 16 << 10, "it would pass by default");
+    assert!(
+        target.len() > 16 << 10,
+        "the target must exceed the default header limit"
+    );
     let stream = http2.get(&target, &authority(b"127.0.0.1"));
     assert_eq!(http2.next(), Told::Answer(stream, true));
 }
@@ -124,7 +127,7 @@ fn only_idle_connections_are_closed() {
     assert_eq!(idle.next(), Told::End);
     assert_eq!(silent.next(), Told::End);
 
-    // Older than both, and open.
+    // The watch connection is older than both and is still open.
     kv::put(&mut cluster.client(1), "/a/b", &json!("seen"));
     let mut seen = Vec::new();
     while !String::from_utf8_lossy(&seen).contains("seen") {

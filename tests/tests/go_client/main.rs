@@ -1,5 +1,5 @@
-//! Requests that clients of etcd and of HTTP/2 send, and no other test: etcd's own Go client and its command,
-//! newest and old, and connections that are used to their limits.
+//! Requests that only real etcd and HTTP/2 clients send: etcd's Go client and etcdctl, in the latest and an old
+//! version, and connections at the protocol's limits.
 
 mod go;
 mod http2;
@@ -12,9 +12,9 @@ use std::process::Command;
 
 use caucus_tests::{Cluster, Guarded, Options, say_skipped};
 
-/// Runs a program to its end; panics with the lines that it begins with `FAILED`.
+/// Runs a program to completion. Panics with its output lines that start with `FAILED`.
 fn run(command: &mut Command) {
-    let done = command.output().expect("it starts");
+    let done = command.output().expect("failed to start the program");
     let (out, err) = (
         String::from_utf8_lossy(&done.stdout),
         String::from_utf8_lossy(&done.stderr),
@@ -27,7 +27,7 @@ fn run(command: &mut Command) {
     assert!(done.status.success(), "{out}{err}");
 }
 
-/// The checks, and the newest etcdctl.
+/// Builds the Go test program and the latest etcdctl.
 fn programs() -> Result<(PathBuf, PathBuf), String> {
     let checks = go::program("clients", ".")?;
     Ok((
@@ -37,7 +37,7 @@ fn programs() -> Result<(PathBuf, PathBuf), String> {
 }
 
 #[test]
-fn etcds_client_and_command_find_nothing_amiss() {
+fn go_client_and_etcdctl_work() {
     let (checks, etcdctl) = match programs() {
         Ok(built) => built,
         Err(why) => return say_skipped(&why),
@@ -49,9 +49,9 @@ fn etcds_client_and_command_find_nothing_amiss() {
         .arg(etcdctl));
 }
 
-/// The same through TLS, as a user.
+/// Runs the same checks over TLS as an authenticated user.
 #[test]
-fn nor_do_they_where_rights_are_checked() {
+fn go_client_works_with_tls_and_auth() {
     let (checks, etcdctl) = match programs() {
         Ok(built) => built,
         Err(why) => return say_skipped(&why),
@@ -68,7 +68,7 @@ fn nor_do_they_where_rights_are_checked() {
 }
 
 #[test]
-fn a_client_that_names_no_host_is_served() {
+fn old_client_without_a_valid_authority_is_served() {
     let old = match go::program("clients/old", ".") {
         Ok(built) => built,
         Err(why) => return say_skipped(&why),

@@ -1,4 +1,4 @@
-//! Backups in object storage, by a server that speaks S3's protocol.
+//! Backups to object storage, against an S3-compatible server.
 
 use std::process::Command;
 
@@ -9,14 +9,15 @@ use caucus_tests::{Cluster, Options, ports, say_skipped};
 use super::go;
 
 #[test]
-fn backups_lie_in_a_bucket() {
+fn backups_are_stored_in_an_s3_bucket() {
     let built = go::program("clients/s3", "github.com/versity/versitygw/cmd/versitygw");
     let program = match built {
         Ok(program) => program,
         Err(why) => return say_skipped(&why),
     };
     let folder = tempfile::tempdir().expect("a folder");
-    std::fs::create_dir(folder.path().join("bucket")).expect("a bucket is one");
+    std::fs::create_dir(folder.path().join("bucket"))
+        .expect("failed to create the bucket directory");
     let address = format!("127.0.0.1:{}", ports::free_base(1));
     let mut server = Command::new(program);
     server
@@ -38,7 +39,7 @@ fn backups_lie_in_a_bucket() {
         finish(&mut command)
     };
     ask("kv put /a 1", "secret").succeeds();
-    wait_for("the server serves", LIMIT, || {
+    wait_for("the S3 server to become ready", LIMIT, || {
         let saved = ask("backup create s3://bucket/caucus", "secret");
         (saved.code == Some(0)).then_some(())
     });

@@ -1,4 +1,4 @@
-//! As easily as somebody comes from etcd, they can leave: the newest etcd starts from a snapshot of Caucus, and Caucus from one of etcd.
+//! Migration in both directions: the latest etcd restores a snapshot of Caucus, and Caucus imports a snapshot of etcd.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,18 +10,18 @@ use serde_json::Value;
 
 use super::go;
 
-/// What a command prints.
+/// Runs a command and returns its standard output.
 fn said(program: &Path, words: &str) -> String {
     let done = Command::new(program)
         .args(words.split_whitespace())
         .output();
-    let done = done.expect("it starts");
+    let done = done.expect("failed to start the program");
     let error = String::from_utf8_lossy(&done.stderr);
     assert!(done.status.success(), "{words}: {error}");
     String::from_utf8_lossy(&done.stdout).into_owned()
 }
 
-/// The programs of the newest etcd.
+/// The binaries of the latest etcd.
 struct Programs {
     etcdctl: PathBuf,
     etcdutl: PathBuf,
@@ -39,7 +39,7 @@ impl Programs {
         })
     }
 
-    /// Says something to a server with `etcdctl`.
+    /// Runs `etcdctl` against a server.
     fn ask(&self, endpoints: &str, words: &str) -> String {
         said(&self.etcdctl, &format!("--endpoints {endpoints} {words}"))
     }
@@ -50,7 +50,7 @@ impl Programs {
         answer["kvs"].take()
     }
 
-    /// A server with what a snapshot has, and its address.
+    /// Starts an etcd server from a snapshot. Returns the process and its address.
     fn restore(&self, folder: &Path, saved: &str) -> (Process, String) {
         let data = folder.join("data").display().to_string();
         let port = ports::free_base(1);
@@ -65,7 +65,7 @@ impl Programs {
         let mut etcd = Command::new(&self.etcd);
         etcd.args(serve.split_whitespace());
         let etcd = Process::start(etcd, folder, "etcd");
-        wait_for("etcd serves", LIMIT, || {
+        wait_for("etcd to become ready", LIMIT, || {
             let mut ask = Command::new(&self.etcdctl);
             let done = ask.args(["--endpoints", &client, "get", "a"]).output();
             done.is_ok_and(|done| done.status.success()).then_some(())
@@ -75,7 +75,7 @@ impl Programs {
 }
 
 #[test]
-fn the_newest_etcd_restores_what_caucus_saves_and_back() {
+fn snapshots_round_trip_with_the_latest_etcd() {
     let programs = match Programs::build() {
         Ok(programs) => programs,
         Err(why) => return say_skipped(&why),
@@ -84,7 +84,11 @@ fn the_newest_etcd_restores_what_caucus_saves_and_back() {
     let endpoints = cluster.endpoints();
     let ask = |words: &str| programs.ask(&endpoints, words);
     let lease = ask("lease grant 1000");
-    let lease = lease.split_whitespace().nth(1).expect("its id").to_owned();
+    let lease = lease
+        .split_whitespace()
+        .nth(1)
+        .expect("the output contains the lease id")
+        .to_owned();
     let node = &mut cluster.client(1);
     for number in 0..300 {
         node.put(&format!("/v1/kv/%2Fmany%2F{number}"), &number.into())
@@ -103,7 +107,7 @@ fn the_newest_etcd_restores_what_caucus_saves_and_back() {
 
     let folder = tempfile::tempdir().expect("a folder");
     let saved = folder.path().join("saved.db").display().to_string();
-    // Of one node, as etcdctl wants it.
+    // etcdctl requires a single endpoint for a snapshot.
     programs.ask(&cluster.address(2), &format!("snapshot save {saved}"));
     let status = said(
         &programs.etcdutl,
@@ -121,7 +125,7 @@ fn the_newest_etcd_restores_what_caucus_saves_and_back() {
     back(&programs, &etcd, folder.path());
 }
 
-/// The other way, with a history this time.
+/// Imports a snapshot of etcd, which also contains history.
 fn back(programs: &Programs, etcd: &str, folder: &Path) {
     programs.ask(etcd, "put /many/1 third");
     programs.ask(etcd, "del /many/2");
@@ -139,7 +143,7 @@ fn back(programs: &Programs, etcd: &str, folder: &Path) {
     let bare = |mut listed: Value| {
         for pair in listed.as_array_mut().expect("keys") {
             let pair = pair.as_object_mut().expect("an object");
-            // All else is as it was.
+            // Everything except the revisions is unchanged.
             pair.retain(|name, _| !name.ends_with("_revision"));
         }
         listed

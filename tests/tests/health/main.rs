@@ -7,7 +7,7 @@ mod surfaces;
 
 use std::path::{Path, PathBuf};
 
-/// A path from the top of the repository.
+/// Returns a path relative to the repository root.
 fn repository(path: &str) -> PathBuf {
     let top = Path::new(env!("CARGO_MANIFEST_DIR")).parent();
     top.expect("the crate is in the repository").join(path)

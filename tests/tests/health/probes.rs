@@ -63,7 +63,7 @@ fn the_outage_of_one_group_leaves_the_other_nodes_ready() {
     zookeeper_failures_are_counted(&cluster);
 }
 
-/// The error alert reads this counter, because a failed request only loses its connection.
+/// The error alert uses this counter, because a failed request only closes its connection.
 fn zookeeper_failures_are_counted(cluster: &Cluster) {
     let errors =
         || Scrape::of(&mut cluster.client(1)).sum("caucus_zookeeper_server_errors_total", &[]);
@@ -75,7 +75,7 @@ fn zookeeper_failures_are_counted(cluster: &Cluster) {
 }
 
 #[test]
-fn probes_have_a_plain_port_beside_mutual_tls() {
+fn probe_port_is_plaintext_with_mutual_tls() {
     let address = format!("127.0.0.1:{}", ports::free_base(1) + 5);
     let mut options = Options::nodes(1).set(&format!("listen.probes={address}"));
     options.args.push("--tls".to_owned());

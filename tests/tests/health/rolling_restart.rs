@@ -1,4 +1,4 @@
-//! Runs the rolling restart of `docs/operations.md`, as written, while clients write.
+//! Runs the rolling restart of `docs/operate/operations.md`, as written, while clients write.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -11,16 +11,18 @@ use caucus_tests::wait::{LIMIT, wait_for};
 
 use crate::repository;
 
-/// Stands in for `ssh HOST systemctl restart caucus`. It returns once the new process exists, which is earlier than systemd does.
+/// A fake for `ssh HOST systemctl restart caucus`. It returns as soon as the new process exists, which is earlier than
+/// systemd does.
 const SSH: &str = "#!/bin/sh
 dir=$(dirname \"$0\")
 touch \"$dir/restart-$1\"
 while [ -e \"$dir/restart-$1\" ]; do sleep 0.05; done
 ";
 
-/// The first shell block of the section.
+/// Returns the first shell block of the section.
 fn documented_commands() -> String {
-    let page = fs::read_to_string(repository("docs/operations.md")).expect("the page exists");
+    let page =
+        fs::read_to_string(repository("docs/operate/operations.md")).expect("the page exists");
     let (_, section) = page
         .split_once("\n## Rolling restart\n")
         .expect("the section exists");
@@ -29,7 +31,8 @@ fn documented_commands() -> String {
     commands.to_owned()
 }
 
-/// The exit code of the commands, their output, and the nodes that they restarted. `lost` is stopped and never starts again.
+/// Runs the commands and returns their exit code, their output and the nodes that they restarted. Node `lost` is
+/// stopped and never started again.
 fn restart(servers: &mut Servers, commands: &str, lost: Option<u32>) -> (i32, String, Vec<u32>) {
     let dir = servers.dir().to_owned();
     fs::write(dir.join("ssh"), SSH).expect("the directory is writable");
@@ -46,7 +49,7 @@ fn restart(servers: &mut Servers, commands: &str, lost: Option<u32>) -> (i32, St
     shell.env("CAUCUS_ENDPOINTS", servers.endpoints());
     let mut shell = Process::start(shell, &dir, "rolling-restart");
     let mut restarted = Vec::new();
-    let status = wait_for("the end of the procedure", 3 * LIMIT, || {
+    let status = wait_for("the procedure to finish", 3 * LIMIT, || {
         for node in servers.nodes() {
             let request = dir.join(format!("restart-node-{node}"));
             if request.exists() {
@@ -104,11 +107,11 @@ fn the_documented_procedure_fails_no_request_and_stops_at_a_lost_node() {
         assert!(output.contains("node 2 is not safe to stop"), "{output}");
         assert!(output.contains("node 1 is silent"), "{output}");
     });
-    // The stopped node is no further loss.
+    // Stopping a node that is already down reduces availability no further.
     run_at(&endpoints, "node safe-to-stop 1 --wait --wait-timeout 60").succeeds();
     run_at(&endpoints, "node safe-to-stop 9 --wait").fails(1, &["no node `9`"]);
 
-    // A node that was killed a moment ago has reported less than a second ago, and must not count.
+    // A node that was just killed still has a report that is less than a second old, but must not count as available.
     servers.revive(1, Clock::Right);
     run_at(&endpoints, "node safe-to-stop 2 --wait --wait-timeout 60").succeeds();
     servers.kill(3);

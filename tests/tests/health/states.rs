@@ -28,7 +28,7 @@ struct State {
     name: &'static str,
     enter: fn(&mut Servers),
     expected: Expected,
-    /// `None`: the fault stays until the end of the test.
+    /// Ends the fault. With `None`, the fault lasts until the end of the test.
     leave: Option<fn(&mut Servers)>,
 }
 
@@ -189,10 +189,10 @@ fn fill_reserve(servers: &Servers, node: u32) {
         servers.disk(node).join("ballast"),
         vec![1; ballast as usize],
     )
-    .expect("it fits");
+    .expect("failed to write the ballast file");
 }
 
-/// Restarts the cluster with a destination below a regular file.
+/// Restarts the cluster with a backup destination under a regular file.
 fn break_backups(servers: &mut Servers) {
     servers.kill_all();
     for node in servers.nodes() {
@@ -205,7 +205,7 @@ fn break_backups(servers: &mut Servers) {
     servers.nodes().for_each(|node| servers.await_ready(node));
 }
 
-/// Corrupts a block of node 3 that no request reads.
+/// Corrupts a block on node 3 that no request reads.
 fn corrupt_table(servers: &mut Servers) {
     let mut client = servers.client(3);
     for number in 0..20 {
@@ -234,12 +234,12 @@ fn await_ok(what: &str, limit: Duration, mut check: impl FnMut() -> Result<(), S
 
 fn go_through(states: &[State], needs_disks: bool) {
     if Command::new("promtool").arg("--version").output().is_err() {
-        return say_skipped("there is no promtool");
+        return say_skipped("promtool is not installed");
     }
     let settings = format!("[storage]\nfree_space_reserve_bytes = {RESERVE_BYTES}");
     let mut servers = Servers::start(3, &settings);
     if needs_disks && !servers.have_disks() {
-        return say_skipped("this machine mounts no file systems");
+        return say_skipped("cannot mount file systems on this machine");
     }
     let node = OBSERVER;
     await_ok("healthy", LIMIT, || {

@@ -1,4 +1,4 @@
-//! Every place that reports health, read through one node.
+//! Every interface that reports health, read through one node.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -12,21 +12,21 @@ use serde_json::{Value, json};
 
 use crate::repository;
 
-/// Enough directories to reach every group.
+/// The number of directories, enough to reach every group.
 const DIRECTORIES: usize = 24;
 
 /// The reports that a state of the cluster must produce.
 pub(crate) struct Expected {
     pub(crate) status: &'static str,
-    /// The kind of a problem that must be listed, and words of its description or remedy.
+    /// The kind of problem that must be listed, and fragments of its description or remedy.
     pub(crate) problem: Option<(&'static str, &'static [&'static str])>,
     /// The response to ZooKeeper's `isro`.
     pub(crate) isro: &'static str,
-    /// The health alerts that fire if the state lasts.
+    /// The health alerts that fire if the state persists.
     pub(crate) alerts: &'static [&'static str],
 }
 
-/// One node's view.
+/// The health interfaces of one node.
 pub(crate) struct Surfaces<'a> {
     pub(crate) servers: &'a Servers,
     pub(crate) node: u32,
@@ -55,7 +55,7 @@ impl Surfaces<'_> {
         format!("http://{}", self.servers.address(self.node))
     }
 
-    /// The console displays this response.
+    /// Checks `/v1/cluster`, which the console displays.
     pub(crate) fn api(&self, expected: &Expected) -> Check {
         let cluster = self.servers.client(self.node).get("/v1/cluster").json();
         let problems = cluster["problems"].as_array().into_iter().flatten();
@@ -109,7 +109,7 @@ impl Surfaces<'_> {
         let firing = expected.alerts.iter();
         let firing =
             firing.map(|name| json!({ "labels": format!("{{alertname=\"{name}\"}}"), "value": 1 }));
-        // JSON is YAML.
+        // JSON is valid YAML.
         let test = json!({
             "rule_files": [repository("deploy/prometheus/alerts.yml")],
             "tests": [{
@@ -123,7 +123,7 @@ impl Surfaces<'_> {
             }],
         });
         let file = self.servers.dir().join("alerts-test.yml");
-        std::fs::write(&file, test.to_string()).expect("the file can be written");
+        std::fs::write(&file, test.to_string()).expect("failed to write the file");
         let tested = finish(Command::new("promtool").args(["test", "rules"]).arg(file));
         check(tested.code == Some(0), || format!("alerts: {tested:?}"))
     }
@@ -144,10 +144,10 @@ impl Surfaces<'_> {
 
     fn command(&self, command: &str) -> String {
         let address = ports::zookeeper_address(&self.servers.address(self.node));
-        let mut stream = TcpStream::connect(address).expect("the node listens");
+        let mut stream = TcpStream::connect(address).expect("failed to connect to the node");
         stream
             .write_all(command.as_bytes())
-            .expect("the node reads");
+            .expect("failed to send the command");
         let mut response = String::new();
         stream
             .read_to_string(&mut response)
@@ -155,7 +155,7 @@ impl Surfaces<'_> {
         response
     }
 
-    /// Writes fail exactly if the status is `unavailable`.
+    /// Writes fail if and only if the status is `unavailable`.
     fn writes(&self, expected: &Expected) -> Check {
         let mut client = self.servers.client(self.node);
         let failure = (0..DIRECTORIES).find_map(|directory| {

@@ -1,5 +1,5 @@
-//! Clients of etcd's keys: registers under `/r/`, written, read, compared and removed, one or several at once; and
-//! lists under `/l/`, which etcd hasn't: they are read and written back if nobody has changed them.
+//! etcd key-value clients. Registers under `/r/` are written, read, compared and deleted, individually or several at
+//! once. etcd has no append, so lists under `/l/` are read and then written back if they have not changed.
 
 use caucus_history::Recorder;
 use caucus_history::history::Type;
@@ -12,7 +12,7 @@ use crate::gateway::{Failed, Gateway, decode, encode, number, range, revision};
 
 pub(super) const REGISTERS: &str = "/r/";
 const KEYS: u64 = 8;
-/// So many values are used in all while the same lists are appended to.
+/// The number of values after which the workload switches to new lists.
 const NUMBERS: u64 = 2000;
 
 pub(super) struct Client<'s> {
@@ -22,7 +22,7 @@ pub(super) struct Client<'s> {
     log: ClientLog,
 }
 
-/// Works until the run is over, at one member after the other.
+/// Runs operations until the run ends, failing over between the members.
 pub(super) fn play(recorder: &Recorder, addresses: &[String], seed: u64, client: u64) {
     let mut random = Random::nth(seed, client);
     let mut client = Client::new(recorder, addresses, client as usize);
@@ -50,7 +50,7 @@ impl<'s> Client<'s> {
     fn act(&mut self, random: &mut Random) {
         let value = Value::from(self.recorder.value());
         let [one, other] = two(random, REGISTERS);
-        // Each read has all of a list: they are left behind before they are long.
+        // Each read returns a whole list, so switch to new lists before they grow long.
         let [list, more] = two(random, &format!("/l/{}/", self.recorder.value() / NUMBERS));
         match random.below(10) {
             0 | 1 => self.run(vec![], vec![json!(["w", one, value])]),
@@ -82,17 +82,17 @@ impl<'s> Client<'s> {
         };
     }
 
-    /// Writes a register; its revision, if that was answered.
+    /// Writes a register. Returns the revision if the write was acknowledged.
     pub(super) fn write(&mut self, key: &str, value: Value) -> Option<u64> {
         self.run(vec![], vec![json!(["w", key, value])])
     }
 
-    /// Removes a register.
+    /// Deletes a register.
     pub(super) fn delete(&mut self, key: &str) -> Option<u64> {
         self.run(vec![], vec![json!(["d", key])])
     }
 
-    /// One transaction; its revision, if it was answered.
+    /// Runs a transaction. Returns its revision if a response arrived.
     fn run(&mut self, compares: Vec<(String, Value)>, steps: Vec<Value>) -> Option<u64> {
         let body = json!({
             "compare": compares.iter().map(compare).collect::<Vec<Value>>(),
@@ -104,7 +104,7 @@ impl<'s> Client<'s> {
         self.log.end(self.recorder, begin, ended)?.rev
     }
 
-    /// Reads lists, and writes them back with what is appended if none was changed meanwhile.
+    /// Reads lists and writes them back with the appended elements, provided that none has changed.
     fn append(&mut self, keys: &[&str], steps: Vec<Value>) -> Option<u64> {
         let begin = self
             .log
@@ -144,18 +144,18 @@ impl<'s> Client<'s> {
         let body = json!({"compare": compares, "success": puts});
         match self.ask(&body, &steps) {
             Ended::Answer(answer) if answer["succeeded"] != json!(true) => {
-                Ended::NotApplied("somebody was faster".to_owned())
+                Ended::NotApplied("a concurrent write changed the list".to_owned())
             }
             ended => ended.map(|answer| whole(&answer, steps)),
         }
     }
 
-    /// Sends a transaction with these steps to a member, and turns to the next one if it isn't answered.
+    /// Sends a transaction with these steps to a member, and switches to the next member if it fails.
     fn ask(&mut self, body: &Value, steps: &[Value]) -> Ended<Value> {
         let at = self.at % self.members.len();
         let ended = match self.members[at].call("kv/txn", body) {
             Ok(answer) => return Ended::Answer(answer),
-            // What only reads changes nothing.
+            // A read-only transaction changes nothing, whatever its outcome.
             Err(Failed::Unknown(why)) if steps.iter().any(|step| step[0] != "r") => {
                 Ended::Unknown(why)
             }
@@ -167,7 +167,7 @@ impl<'s> Client<'s> {
     }
 }
 
-/// The findings of the steps of a transaction.
+/// Extracts the results of a transaction's steps.
 fn answered(mut steps: Vec<Value>, answer: &Value) -> Answered {
     let held = answer["succeeded"] == json!(true);
     let mut mods = Vec::new();
@@ -185,7 +185,7 @@ fn answered(mut steps: Vec<Value>, answer: &Value) -> Answered {
     }
 }
 
-/// Fills in what a step read, and says when that was written.
+/// Fills in the value that a step read and returns its modification revision.
 fn learn(step: &mut Value, response: &Value) -> u64 {
     match step[0].as_str() {
         Some("r") => {
@@ -196,7 +196,7 @@ fn learn(step: &mut Value, response: &Value) -> u64 {
             }
             written
         }
-        // One that found nothing has no revision of its own: it has read that nothing is there.
+        // A delete that found nothing has no revision of its own, so record it as a read of an absent key.
         Some("d") if number(&response["response_delete_range"]["deleted"]) == 0 => {
             *step = json!(["r", step[1], null]);
             0
@@ -225,12 +225,12 @@ fn operation(step: &Value) -> Value {
     }
 }
 
-/// The value of a register.
+/// Returns the value of a register.
 pub(super) fn register(found: &Value) -> Value {
-    serde_json::from_str(&decode(&found["value"])).expect("a number was written")
+    serde_json::from_str(&decode(&found["value"])).expect("the register holds a number")
 }
 
-/// Writes down all registers and lists that there are.
+/// Records the final state of all registers and lists.
 pub(super) fn read_last(recorder: &Recorder, gateway: &mut Gateway) {
     let read = gateway.must("kv/range", &range("/"));
     let found = read["kvs"].as_array().into_iter().flatten();

@@ -1,5 +1,5 @@
-//! Debian's ZooKeeper: three servers on loopback, and sessions in its own protocol (jute: big-endian numbers, and a
-//! length before all else).
+//! Debian's ZooKeeper: three servers on loopback, and sessions in its wire protocol (jute: big-endian integers, and a
+//! length prefix on everything else).
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -14,12 +14,12 @@ use tempfile::TempDir;
 
 const JAVA: &str = "/usr/bin/java";
 const JAR: &str = "/usr/share/java/zookeeper.jar";
-/// Machines that are busy start three Java machines slowly.
+/// The startup timeout. A busy machine starts three JVMs slowly.
 const LIMIT: Duration = Duration::from_secs(120);
 const PATIENCE: Duration = Duration::from_secs(30);
 pub(super) const COUNT: u16 = 3;
 
-/// The servers.
+/// A running ZooKeeper ensemble.
 pub(super) struct Ensemble {
     processes: Vec<Process>,
     base: u16,
@@ -28,14 +28,15 @@ pub(super) struct Ensemble {
 }
 
 impl Ensemble {
-    /// Starts them, and waits until all serve; none, and a word about it, where there is no ZooKeeper.
+    /// Starts the servers and waits until all are ready. Reports a skip and returns `None` if ZooKeeper is not
+    /// installed.
     pub(super) fn start() -> Option<Ensemble> {
         if ![JAVA, JAR].iter().all(|path| Path::new(path).exists()) {
-            say_skipped("there is no ZooKeeper to drive");
+            say_skipped("ZooKeeper is not installed");
             return None;
         }
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        // Twice as many pairs as there are servers: each wants three ports.
+        let dir = tempfile::tempdir().expect("failed to create a temporary directory");
+        // Each server needs three ports, so reserve two pairs per server.
         let base = ports::free_base(2 * u32::from(COUNT));
         let servers = (0..COUNT).map(|server| {
             let (peers, elections) = (base + 10 * server + 1, base + 10 * (COUNT + server));
@@ -49,7 +50,9 @@ impl Ensemble {
             _dir: dir,
         };
         for server in 0..COUNT {
-            wait_for("a server of ZooKeeper", LIMIT, || ensemble.mode(server));
+            wait_for("a ZooKeeper server to become ready", LIMIT, || {
+                ensemble.mode(server)
+            });
         }
         Some(ensemble)
     }
@@ -58,7 +61,7 @@ impl Ensemble {
         format!("127.0.0.1:{}", self.base + 10 * server)
     }
 
-    /// `leader` or `follower`, if it serves.
+    /// Returns `leader` or `follower` if the server is serving requests.
     fn mode(&self, server: u16) -> Option<String> {
         let mut stream = TcpStream::connect(self.address(server)).ok()?;
         stream.write_all(b"srvr").ok()?;
@@ -68,18 +71,18 @@ impl Ensemble {
         Some(mode.to_owned())
     }
 
-    /// The leader.
+    /// Waits for a leader and returns it.
     pub(super) fn leader(&self) -> u16 {
         let leads = |server: &u16| self.mode(*server).as_deref() == Some("leader");
-        wait_for("a leader of ZooKeeper", LIMIT, || (0..COUNT).find(leads))
+        wait_for("a ZooKeeper leader", LIMIT, || (0..COUNT).find(leads))
     }
 
-    /// Stops a server where it is.
+    /// Pauses a server with SIGSTOP.
     pub(super) fn pause(&self, server: u16) {
         self.processes[usize::from(server)].signal(Signal::STOP);
     }
 
-    /// Lets it go on.
+    /// Resumes a paused server.
     pub(super) fn go_on(&self, server: u16) {
         self.processes[usize::from(server)].signal(Signal::CONT);
     }
@@ -88,8 +91,8 @@ impl Ensemble {
 fn spawn(dir: &Path, base: u16, server: u16, servers: &str) -> Process {
     let name = format!("z{server}");
     let data = dir.join(&name);
-    std::fs::create_dir(&data).expect("the directory can be written");
-    std::fs::write(data.join("myid"), format!("{}\n", server + 1)).expect("it can be written");
+    std::fs::create_dir(&data).expect("failed to create the data directory");
+    std::fs::write(data.join("myid"), format!("{}\n", server + 1)).expect("failed to write myid");
     let configuration = format!(
         "tickTime=2000\ninitLimit=10\nsyncLimit=5\nadmin.enableServer=false\n\
          4lw.commands.whitelist=srvr\ndataDir={}\nclientPort={}\n{servers}",
@@ -97,8 +100,8 @@ fn spawn(dir: &Path, base: u16, server: u16, servers: &str) -> Process {
         base + 10 * server
     );
     let file = dir.join(format!("{name}.cfg"));
-    std::fs::write(&file, configuration).expect("it can be written");
-    // Dies with the thread that started it, however that ends.
+    std::fs::write(&file, configuration).expect("failed to write the configuration file");
+    // The server is killed when the thread that started it exits for any reason.
     let mut command = Command::new("setpriv");
     command
         .args(["--pdeathsig", "KILL", JAVA, "-Xmx128m", "-XX:+UseSerialGC"])
@@ -109,7 +112,7 @@ fn spawn(dir: &Path, base: u16, server: u16, servers: &str) -> Process {
     Process::start(command, dir, &name)
 }
 
-/// A request: its code, and its fields.
+/// A request: its opcode and encoded fields.
 pub(super) struct Request {
     code: i32,
     fields: Vec<u8>,
@@ -127,25 +130,25 @@ impl Request {
     }
 
     fn bytes(mut self, text: &str) -> Request {
-        let length = i32::try_from(text.len()).expect("it is short");
+        let length = i32::try_from(text.len()).expect("the length fits in an i32");
         self = self.int(length);
         self.fields.extend(text.as_bytes());
         self
     }
 
-    /// Makes a node that everybody may do everything with.
+    /// Creates a znode with an open ACL.
     pub(super) fn create(path: &str, value: &str) -> Request {
         let (entries, all, persistent) = (1, 31, 0);
         let request = Request::new(1, path).bytes(value).int(entries).int(all);
         request.bytes("world").bytes("anyone").int(persistent)
     }
 
-    /// Overwrites a node, whatever its version.
+    /// Overwrites a znode regardless of its version.
     pub(super) fn set(path: &str, value: &str) -> Request {
         Request::new(5, path).bytes(value).int(-1)
     }
 
-    /// Reads a node.
+    /// Reads a znode.
     pub(super) fn get(path: &str) -> Request {
         let mut request = Request::new(4, path);
         // No watch.
@@ -153,26 +156,26 @@ impl Request {
         request
     }
 
-    /// Waits until this server has all that the leader has.
+    /// Waits until this server has caught up with the leader.
     pub(super) fn sync(path: &str) -> Request {
         Request::new(9, path)
     }
 }
 
-/// An answer.
+/// A response.
 pub(super) struct Reply {
-    /// The last change that this server has done: its revision.
+    /// The zxid of the last change that this server has applied, which serves as the revision.
     pub(super) zxid: u64,
     body: Vec<u8>,
 }
 
 impl Reply {
-    /// The value that was read, and the revision at which it was written.
+    /// Returns the value that was read and the zxid at which it was written.
     pub(super) fn value(&self) -> (String, u64) {
         let length = u32::from_be_bytes(self.body[..4].try_into().expect("four bytes"));
         let (value, stat) = self.body[4..].split_at(length as usize);
         let changed = stat[8..16].try_into().expect("eight bytes");
-        let value = String::from_utf8(value.to_vec()).expect("a number was written");
+        let value = String::from_utf8(value.to_vec()).expect("the value is valid UTF-8");
         (value, u64::from_be_bytes(changed))
     }
 }
@@ -192,8 +195,8 @@ impl Session {
             stream,
             requests: 0,
         };
-        let timeout_ms = i32::try_from(PATIENCE.as_millis()).expect("it is short");
-        // Version, last revision seen, timeout, no session yet, a password of nothing, not only for reading.
+        let timeout_ms = i32::try_from(PATIENCE.as_millis()).expect("the timeout fits in an i32");
+        // Protocol version, last zxid seen, timeout, no session id, an all-zero password, and not read-only.
         let mut greeting = [&[0; 12][..], &timeout_ms.to_be_bytes(), &[0; 8]].concat();
         greeting.extend([&16_i32.to_be_bytes()[..], &[0; 17]].concat());
         session.write(&greeting)?;
@@ -205,7 +208,7 @@ impl Session {
     }
 
     fn write(&mut self, payload: &[u8]) -> io::Result<()> {
-        let length = u32::try_from(payload.len()).expect("it is short");
+        let length = u32::try_from(payload.len()).expect("the length fits in a u32");
         self.stream
             .write_all(&[&length.to_be_bytes(), payload].concat())
     }
@@ -218,14 +221,14 @@ impl Session {
         Ok(payload)
     }
 
-    /// Sends a request; its answer comes in its turn.
+    /// Sends a request. Responses arrive in request order.
     pub(super) fn send(&mut self, request: &Request) -> io::Result<()> {
         self.requests += 1;
         let head = [self.requests.to_be_bytes(), request.code.to_be_bytes()].concat();
         self.write(&[&head, &request.fields[..]].concat())
     }
 
-    /// The next answer.
+    /// Reads the next response.
     pub(super) fn receive(&mut self) -> io::Result<Reply> {
         let payload = self.read()?;
         let (head, body) = payload
@@ -240,7 +243,7 @@ impl Session {
         }
     }
 
-    /// One request and its answer.
+    /// Sends a request and reads its response.
     pub(super) fn call(&mut self, request: &Request) -> io::Result<Reply> {
         self.send(request)?;
         self.receive()

@@ -1,4 +1,4 @@
-//! etcd's API as JSON over HTTP/1.1, through the gateway that etcd has itself.
+//! etcd's API as JSON over HTTP/1.1, through etcd's built-in gateway.
 
 use std::io;
 use std::time::Duration;
@@ -9,47 +9,47 @@ use caucus_tests::http::Client;
 use caucus_tests::stream::Stream;
 use serde_json::{Value, json};
 
-/// Elections take a second or two.
+/// The request timeout. Elections take a second or two.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// Bytes are base64 in JSON.
+/// Encodes bytes as base64, as the JSON mapping requires.
 pub(super) fn encode(text: &str) -> String {
     STANDARD.encode(text)
 }
 
-/// The text that [`encode`] was given.
+/// Reverses [`encode`].
 pub(super) fn decode(encoded: &Value) -> String {
     let bytes = STANDARD.decode(encoded.as_str().unwrap_or_default());
-    String::from_utf8(bytes.expect("base64")).expect("only text is written here")
+    String::from_utf8(bytes.expect("base64")).expect("the value is valid UTF-8")
 }
 
-/// Numbers of 64 bits are text in JSON, and 0 is left out.
+/// Parses a 64-bit integer. The JSON mapping encodes it as a string and omits 0.
 pub(super) fn number(value: &Value) -> u64 {
     value.as_str().map_or(0, |text| text.parse().unwrap_or(0))
 }
 
-/// The revision that an answer is of.
+/// Returns the revision in a response header.
 pub(super) fn revision(answer: &Value) -> u64 {
     number(&answer["header"]["revision"])
 }
 
-/// `[key, end)`: all that begins with a prefix.
+/// Returns the range `[key, end)` of all keys with a prefix.
 pub(super) fn range(prefix: &str) -> Value {
     let (head, last) = prefix.split_at(prefix.len() - 1);
     let next = char::from(last.as_bytes()[0] + 1);
     json!({"key": encode(prefix), "range_end": encode(&format!("{head}{next}"))})
 }
 
-/// A reason to have no answer.
+/// The reason why a call failed.
 #[derive(Debug)]
 pub(super) enum Failed {
-    /// It never got there.
+    /// The request was never sent.
     Never(String),
-    /// Nobody knows what has become of it.
+    /// The outcome is unknown.
     Unknown(String),
 }
 
-/// One member's gateway.
+/// A client of one member's gateway.
 pub(super) struct Gateway {
     client: Client,
 }
@@ -61,14 +61,14 @@ impl Gateway {
         }
     }
 
-    /// A client that asks another if it isn't answered within this time.
+    /// Creates a client with a short timeout, so that the caller can fail over to another member.
     pub(super) fn hasty(address: &str) -> Gateway {
         let mut gateway = Gateway::new(address);
         gateway.client.set_patience(PATIENCE);
         gateway
     }
 
-    /// One call; of one that streams, the only message.
+    /// Makes one call. For a streaming call, returns its only message.
     pub(super) fn call(&mut self, path: &str, body: &Value) -> Result<Value, Failed> {
         let headers = [("content-type", "application/json")];
         let target = format!("/v3/{path}");
@@ -78,7 +78,7 @@ impl Gateway {
         match sent {
             Ok(answer) if answer.status == 200 => Ok(answer.json()),
             Ok(answer) => Err(Failed::Unknown(answer.text())),
-            // Only connecting is refused, and then nothing was sent.
+            // Only a connection attempt can be refused, so nothing was sent.
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
                 Err(Failed::Never(error.to_string()))
             }
@@ -86,20 +86,20 @@ impl Gateway {
         }
     }
 
-    /// A call that has to be answered.
+    /// Makes a call and panics if it fails.
     pub(super) fn must(&mut self, path: &str, body: &Value) -> Value {
         self.call(path, body)
             .unwrap_or_else(|failed| panic!("{path} {body}: {failed:?}"))
     }
 }
 
-/// A stream of watches.
+/// A watch stream.
 pub(super) struct Watch {
     stream: Stream,
 }
 
 impl Watch {
-    /// Sends requests, all at once: this gateway hears nothing more once it has begun to answer.
+    /// Sends all requests at once, because this gateway stops reading requests when it starts to respond.
     pub(super) fn open(address: &str, requests: &[Value]) -> io::Result<Watch> {
         let body: String = requests.iter().map(Value::to_string).collect();
         let opened = Stream::open(address, ("POST", "/v3/watch"), &[], body.as_bytes())?;
@@ -108,19 +108,19 @@ impl Watch {
         Ok(Watch { stream })
     }
 
-    /// All changes under a prefix from a revision on.
+    /// Returns a request that watches a prefix from a revision.
     pub(super) fn create(prefix: &str, from: u64) -> Value {
         let mut create = range(prefix);
         create["start_revision"] = Value::from(from.to_string());
         json!({"create_request": create})
     }
 
-    /// The revision that the watches of this stream have got to, when all have got there.
+    /// Returns a request for the revision that all watches of the stream have reached.
     pub(super) fn ask_progress() -> Value {
         json!({"progress_request": {}})
     }
 
-    /// The next message; none: it is over.
+    /// Returns the next message, or `None` at the end of the stream.
     pub(super) fn message(&mut self) -> io::Result<Option<Value>> {
         let Some(line) = self.stream.line()? else {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! etcd under load and faults: its keys pass all checks, its watches don't.
+//! etcd under load and fault injection: its keys pass all checks, and its watches do not.
 
 use caucus_history::Recorder;
 use std::sync::Arc;
@@ -26,10 +26,10 @@ enum Fault {
     Pause,
 }
 
-/// The work of one who takes part.
+/// The workload of one client thread.
 type Work = Box<dyn FnOnce(&Recorder, &[String]) + Send>;
 
-/// The faults of etcd, and the way it is used.
+/// The parameters of a run against etcd.
 struct Run {
     seed: u64,
     watchers: Manner,
@@ -37,7 +37,7 @@ struct Run {
 }
 
 impl Run {
-    /// Runs it, with all faults again and again until it has taken so long.
+    /// Executes the run, cycling through all faults for at least `least`.
     fn play(&self, members: &mut Members, least: Duration) -> Arc<Recorder> {
         let recorder = Arc::new(Recorder::new());
         let ends = Ends(&recorder);
@@ -86,7 +86,7 @@ impl Run {
         drop(ends);
         actors.into_iter().for_each(join);
         let mut closing = Client::new(&recorder, &addresses, 0);
-        let last = wait_for("a last write", LIMIT, || {
+        let last = wait_for("the final write", LIMIT, || {
             closing.write("/r/0", Value::from(recorder.value()))
         });
         until.store(last, Ordering::Release);
@@ -108,19 +108,19 @@ impl Run {
             let value = json!({"step": step, "member": member});
             recorder.say(Type::Info, "nemesis", name, value);
         };
-        go_on("work before a fault", 200);
+        go_on("progress before a fault", 200);
         say("begin");
         match fault {
             Fault::Kill => members.kill(member),
             Fault::Pause => members.pause(member),
         }
-        go_on("work without a member", 200);
+        go_on("progress with a member down", 200);
         match fault {
             Fault::Kill => members.revive(member),
             Fault::Pause => members.go_on(member),
         }
         say("end");
-        go_on("work after a fault", 200);
+        go_on("progress after a fault", 200);
     }
 }
 
@@ -131,7 +131,7 @@ fn join(actor: JoinHandle<()>) {
     }
 }
 
-/// Forgets all that isn't the present, several times a second.
+/// Compacts up to the current revision several times per second.
 fn compact(recorder: &Recorder, addresses: &[String]) {
     let mut members: Vec<Gateway> = addresses.iter().map(|to| Gateway::hasty(to)).collect();
     let mut at = 0;
@@ -140,7 +140,7 @@ fn compact(recorder: &Recorder, addresses: &[String]) {
         at = (at + 1) % members.len();
         if let Ok(now) = members[at].call("kv/range", &json!({"key": "YQ=="})) {
             let body = json!({"revision": revision(&now).to_string(), "physical": true});
-            // It may be refused: another has been faster.
+            // The request may fail because this revision is already compacted.
             let _ = members[at].call("kv/compaction", &body);
         }
         while clock.elapsed() < Duration::from_millis(200) && !recorder.is_over() {
@@ -149,7 +149,7 @@ fn compact(recorder: &Recorder, addresses: &[String]) {
     }
 }
 
-/// The time for which the faults go on; `SUBJECTS_SECONDS` can say that they go on for longer.
+/// Returns the minimum duration of fault injection. `SUBJECTS_SECONDS` overrides it.
 fn least() -> Duration {
     let told = std::env::var("SUBJECTS_SECONDS").ok();
     let told = told.and_then(|seconds| seconds.parse().ok());
@@ -157,7 +157,7 @@ fn least() -> Duration {
 }
 
 #[test]
-fn keys_of_etcd_pass_all_checks() {
+fn etcd_keys_pass_all_checks() {
     let _turn = turn();
     let Some(mut members) = Members::start(&[]) else {
         return;
@@ -175,7 +175,7 @@ fn keys_of_etcd_pass_all_checks() {
 }
 
 #[test]
-fn watches_of_etcd_fail_the_checks() {
+fn etcd_watches_fail_the_checks() {
     let _turn = turn();
     let Some(mut members) = Members::start(&[]) else {
         return;
@@ -190,5 +190,9 @@ fn watches_of_etcd_fail_the_checks() {
     };
     let recorder = run.play(&mut members, least());
     let found = judge("etcd watches", &recorder.history());
-    assert_eq!(refused_by(&found), ["watched"], "and nobody else says no");
+    assert_eq!(
+        refused_by(&found),
+        ["watched"],
+        "only the watch checker reports violations"
+    );
 }

@@ -1,4 +1,4 @@
-//! Leases of etcd.
+//! A known bug in etcd's leases.
 
 use caucus_history::Recorder;
 use std::time::Duration;
@@ -12,17 +12,17 @@ use crate::gateway::{Failed, Gateway, number};
 use crate::members::{COUNT, Members};
 use crate::scene::{judge, refused_by, turn};
 
-/// As many as a leader revokes at once: the others wait for these.
+/// The number of leases that a leader revokes concurrently. The other revocations wait for these.
 const REVOKED_AT_ONCE: u32 = 16;
 const LEASES: usize = 200;
 const TTL_S: u64 = 5;
-/// Between the stop of the followers and the end of the first lease; the leader believes in itself for a second.
+/// The time between pausing the followers and the first lease expiry. The leader keeps its role for about a second.
 const MOMENT: Duration = Duration::from_millis(100);
-/// Longer than a leader waits for an answer that never comes.
+/// The observation period. It exceeds the leader's timeout for a proposal that never commits.
 const WATCHED: Duration = Duration::from_secs(12);
 const ATTEMPTS: usize = 3;
 
-/// One call about a lease, written down; whether it is still there.
+/// Makes and records one lease call. Returns whether the lease still exists.
 fn call(recorder: &Recorder, gateway: &mut Gateway, lease: &str, what: &str) -> Option<bool> {
     let by = format!("holder-{}", recorder.value());
     let said = json!({"lease": lease, "do": what});
@@ -55,10 +55,10 @@ fn call(recorder: &Recorder, gateway: &mut Gateway, lease: &str, what: &str) -> 
     Some(ttl > 0)
 }
 
-/// etcd issues 12528 and 15247: a leader that revokes what has expired goes on with that when it isn't leader any
-/// more, whatever its successor has renewed. Fixed in 3.4.31.
+/// etcd issues 12528 and 15247: a leader keeps revoking expired leases after it has lost its leadership, even if its
+/// successor has renewed them. Fixed in 3.4.31.
 #[test]
-fn an_old_leader_revokes_what_was_renewed() {
+fn deposed_leader_revokes_renewed_leases() {
     let _turn = turn();
     let Some(members) = Members::start(&[]) else {
         return;
@@ -78,8 +78,8 @@ fn an_old_leader_revokes_what_was_renewed() {
     panic!("no lease was lost in {ATTEMPTS} attempts");
 }
 
-/// Lets leases expire at a leader whose followers are stopped, so that it can't revoke them; stops it, lets the others
-/// elect another, renews there what is left, and lets the old one go on.
+/// Lets leases expire on a leader whose followers are paused, so that it cannot revoke them. Then pauses the leader,
+/// lets the others elect a new one, renews the remaining leases there, and resumes the old leader.
 fn change_the_leader(recorder: &Recorder, members: &Members) {
     let old = members.leader(0).expect("a leader");
     let others = [(old + 1) % COUNT, (old + 2) % COUNT];
@@ -89,12 +89,12 @@ fn change_the_leader(recorder: &Recorder, members: &Members) {
         .map(|_| (1000 + recorder.value()).to_string())
         .collect();
     leases.retain(|lease| call(recorder, &mut gateway, lease, "grant") == Some(true));
-    wait_until("the end of the leases", LIMIT, || {
+    wait_until("the leases to be about to expire", LIMIT, || {
         clock.elapsed() > Duration::from_secs(TTL_S) - MOMENT
     });
     others.iter().for_each(|other| members.pause(*other));
     let mut old_one = Client::new(&members.address(old));
-    wait_until("a leader that revokes leases", LIMIT, || {
+    wait_until("the leader to start revoking leases", LIMIT, || {
         let metrics = old_one.request("GET", "/metrics", &[], b"");
         let text = metrics.expect("metrics").text();
         let pending = text
@@ -104,13 +104,13 @@ fn change_the_leader(recorder: &Recorder, members: &Members) {
     });
     members.pause(old);
     others.iter().for_each(|other| members.go_on(*other));
-    wait_until("another leader", LIMIT, || {
+    wait_until("a new leader", LIMIT, || {
         members
             .leader(others[0])
             .is_some_and(|leader| leader != old)
     });
     let mut gateway = Gateway::new(&members.address(others[0]));
-    // What the old one has told the others to revoke is gone, and rightly so.
+    // The leases whose revocation the old leader had already replicated are legitimately gone.
     for _ in 0..2 {
         leases.retain(|lease| call(recorder, &mut gateway, lease, "renew") == Some(true));
     }

@@ -1,4 +1,5 @@
-//! etcd's lock: who holds it too long doesn't know, and only the token keeps harm away (Jepsen's report of etcd 3.4.3).
+//! etcd's lock: a holder cannot tell that its lease has expired, so only a fencing token makes the lock safe (see
+//! Jepsen's report on etcd 3.4.3).
 
 use caucus_history::Recorder;
 use caucus_history::history::Type;
@@ -9,18 +10,18 @@ use crate::members::Members;
 use crate::scene::{judge, refused_by, turn};
 
 const NAME: &str = "subject";
-/// The least that etcd gives; nobody renews anything here.
+/// etcd's minimum TTL. These tests renew no lease.
 const SHORT_S: u64 = 2;
 const LONG_S: u64 = 60;
 
-/// A client that holds the lock, or believes so.
+/// A client that holds the lock or believes that it does.
 struct Holder {
     name: String,
     key: Value,
     token: u64,
 }
 
-/// Takes the lock, and waits for it as long as that takes.
+/// Acquires the lock, waiting as long as necessary.
 fn lock(recorder: &Recorder, gateway: &mut Gateway, ttl_s: u64) -> Holder {
     let name = format!("locker-{}", recorder.value());
     let said = |token: &Value| json!({"lock": NAME, "token": token});
@@ -35,7 +36,8 @@ fn lock(recorder: &Recorder, gateway: &mut Gateway, ttl_s: u64) -> Holder {
 }
 
 impl Holder {
-    /// Does what only the holder may; if it is `guarded`, only if the lock's key is the one that the holder made.
+    /// Performs a write that only the holder may perform. If `guarded` is set, the write requires that the lock's key
+    /// is still the one that this holder created.
     fn act(&self, recorder: &Recorder, gateway: &mut Gateway, guarded: bool) {
         let said = json!({"lock": NAME, "token": self.token});
         recorder.say(Type::Invoke, &self.name, "guarded", said.clone());
@@ -53,7 +55,7 @@ impl Holder {
     }
 }
 
-/// One holder is away for longer than its lease, another comes, and then the first goes on.
+/// One holder pauses for longer than its TTL, a second client acquires the lock, and then the first holder resumes.
 fn two_holders(what: &str, guarded: bool) -> Option<Vec<&'static str>> {
     let _turn = turn();
     let members = Members::start(&[])?;
@@ -68,14 +70,14 @@ fn two_holders(what: &str, guarded: bool) -> Option<Vec<&'static str>> {
 }
 
 #[test]
-fn a_lock_alone_lets_two_holders_act() {
+fn lock_without_fencing_lets_two_holders_write() {
     if let Some(refused) = two_holders("etcd lock", false) {
         assert_eq!(refused, ["locks"]);
     }
 }
 
 #[test]
-fn a_lock_whose_token_is_checked_does_not() {
+fn lock_with_fencing_rejects_the_stale_holder() {
     if let Some(refused) = two_holders("etcd lock with token", true) {
         assert_eq!(refused, [""; 0]);
     }
@@ -83,15 +85,14 @@ fn a_lock_whose_token_is_checked_does_not() {
 
 const ROUNDS: u32 = 10;
 
-/// A client that waits for longer than its own lease lasts gets the lock all the same, and has no key to
-/// show for it.
+/// A client that waits for longer than its own TTL is still granted the lock, although its key no longer exists.
 #[test]
-fn a_lock_is_given_to_who_has_lost_his_lease() {
+fn lock_is_granted_to_a_waiter_whose_lease_expired() {
     let _turn = turn();
     let Some(members) = Members::start(&[]) else {
         return;
     };
-    // It is so if both leases end together, which a busy machine may prevent.
+    // The bug requires both leases to expire together, which a busy machine may prevent.
     let has_it = (0..ROUNDS).any(|_| {
         let recorder = Recorder::new();
         for member in 0..2 {

@@ -1,15 +1,16 @@
-//! The checkers held against servers that others wrote, whose faults are known: Debian's etcd 3.4.23 and ZooKeeper
-//! 3.8.0. Who finds nothing in those would find nothing in Caucus either.
+//! Validates the checkers against third-party servers with known bugs: Debian's etcd 3.4.23 and ZooKeeper 3.8.0. A
+//! checker that misses those bugs would also miss bugs in Caucus.
 //!
-//! | file | shows |
+//! | module | shows |
 //! |---|---|
-//! | `keys` | etcd's keys pass everything while members are killed and stopped; its watches don't |
-//! | `watches` | each fault of etcd's watches by itself |
-//! | `leases` | leases that an old leader takes from those who renew them |
-//! | `locks` | etcd's lock alone keeps nobody out; with its token checked it does |
-//! | `reads` | ZooKeeper's reads aren't linearizable, and its writes are |
+//! | `keys` | etcd's keys pass every check while members are killed and paused; its watches do not |
+//! | `watches` | each etcd watch bug in isolation |
+//! | `leases` | a deposed leader revokes leases that were renewed |
+//! | `locks` | etcd's lock gives mutual exclusion only if its fencing token is checked |
+//! | `reads` | ZooKeeper's writes are linearizable, and its reads are not |
 //!
-//! It is always a checker of `caucus-history` that says no; the tests only say which one has to, and that no other does.
+//! Every violation is reported by a checker of `caucus-history`. The tests assert only which checker must report it,
+//! and that no other does.
 
 mod clients;
 mod ensemble;

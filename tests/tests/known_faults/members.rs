@@ -1,4 +1,4 @@
-//! Debian's etcd: three members on loopback that are killed, stopped and started again.
+//! Debian's etcd: three members on loopback that can be killed, paused and restarted.
 
 use caucus_tests::http::Client;
 use caucus_tests::wait::{LIMIT, wait_for};
@@ -16,36 +16,37 @@ use crate::gateway::Gateway;
 const ETCD: &str = "/usr/bin/etcd";
 pub(super) const COUNT: usize = 3;
 
-/// The client port of a member; its peer port is the next one.
+/// Returns a member's client port. Its peer port is the next one.
 fn port(base: u16, member: usize) -> u16 {
-    base + 10 * u16::try_from(member).expect("few members")
+    base + 10 * u16::try_from(member).expect("the member index fits in a u16")
 }
 
-/// The number of a member on the wires.
+/// Returns a member's node id in the proxied network.
 pub(super) fn number(member: usize) -> u32 {
-    u32::try_from(member).expect("few members") + 1
+    u32::try_from(member).expect("the member index fits in a u32") + 1
 }
 
-/// The members.
+/// A running etcd cluster.
 pub(super) struct Members {
     processes: Vec<Option<Process>>,
     base: u16,
     options: Vec<String>,
-    /// Each has as many outputs as it was started times.
+    /// The number of process starts, which gives each start its own output files.
     starts: usize,
-    /// The ids that they have for themselves.
+    /// The member ids that etcd assigned.
     ids: Vec<Value>,
-    /// Between their peer ports. They don't say who calls: all that is sent to a member's port goes from 0 to its
-    /// number, which is one more than here, and what it answers there the other way.
+    /// The proxies in front of the peer ports. etcd's connections do not identify the sender, so all traffic to a
+    /// member's port uses the wire from 0 to its node id, which is its index plus one. Its responses use the reverse
+    /// wire.
     pub(super) wires: Wires,
     dir: TempDir,
 }
 
 impl Members {
-    /// Starts them, and waits until all serve; none, and a word about it, where there is no etcd.
+    /// Starts the members and waits until all are ready. Reports a skip and returns `None` if etcd is not installed.
     pub(super) fn start(options: &[&str]) -> Option<Members> {
         if !Path::new(ETCD).exists() {
-            say_skipped("there is no etcd to drive");
+            say_skipped("etcd is not installed");
             return None;
         }
         let base = ports::free_base(COUNT as u32);
@@ -59,7 +60,7 @@ impl Members {
             options: options.iter().map(|option| (*option).to_owned()).collect(),
             starts: 0,
             ids: Vec::new(),
-            dir: tempfile::tempdir().expect("a temporary directory"),
+            dir: tempfile::tempdir().expect("failed to create a temporary directory"),
         };
         for member in 0..COUNT {
             members.spawn(member);
@@ -69,12 +70,12 @@ impl Members {
         Some(members)
     }
 
-    /// The address of a member for clients.
+    /// Returns the client address of a member.
     pub(super) fn address(&self, member: usize) -> String {
         format!("127.0.0.1:{}", port(self.base, member))
     }
 
-    /// Of all.
+    /// Returns the client addresses of all members.
     pub(super) fn addresses(&self) -> Vec<String> {
         (0..COUNT).map(|member| self.address(member)).collect()
     }
@@ -87,7 +88,7 @@ impl Members {
             .collect();
         let client = format!("http://{}", self.address(member));
         let name = format!("n{member}");
-        // Dies with the thread that started it, however that ends.
+        // The member is killed when the thread that started it exits for any reason.
         let mut command = Command::new("setpriv");
         command
             .args(["--pdeathsig", "KILL", ETCD, "--name", &name, "--data-dir"])
@@ -97,7 +98,7 @@ impl Members {
             .args(["--listen-peer-urls", &inside])
             .args(["--initial-advertise-peer-urls", &peer(member)])
             .args(["--initial-cluster", &all.join(",")])
-            // What a process that is killed has written is not lost: the machine stays up.
+            // Skipping fsync is safe: the host stays up, so a killed process loses no written data.
             .arg("--unsafe-no-fsync")
             .args(&self.options)
             .stdin(Stdio::null());
@@ -106,53 +107,55 @@ impl Members {
         self.processes[member] = Some(Process::start(command, self.dir.path(), &output));
     }
 
-    /// Waits until a member serves, and asks for its name.
+    /// Waits until a member is ready and returns its member id.
     fn serves(&self, member: usize) -> Value {
         let mut gateway = Gateway::new(&self.address(member));
-        let mut answer = wait_for("a member of etcd that serves", LIMIT, || {
+        let mut answer = wait_for("an etcd member to become ready", LIMIT, || {
             gateway.call("kv/range", &json!({"key": "YQ=="})).ok()
         });
         answer["header"]["member_id"].take()
     }
 
-    /// Kills a member with -9.
+    /// Kills a member with SIGKILL.
     pub(super) fn kill(&mut self, member: usize) {
         self.processes[member] = None;
     }
 
-    /// Starts a member that was killed, and waits until it serves.
+    /// Restarts a killed member and waits until it is ready.
     pub(super) fn revive(&mut self, member: usize) {
         self.spawn(member);
         _ = self.serves(member);
     }
 
-    /// Stops a member where it is.
+    /// Pauses a member with SIGSTOP.
     pub(super) fn pause(&self, member: usize) {
         self.signal(member, Signal::STOP);
     }
 
-    /// Lets it go on.
+    /// Resumes a paused member.
     pub(super) fn go_on(&self, member: usize) {
         self.signal(member, Signal::CONT);
     }
 
     fn signal(&self, member: usize, signal: Signal) {
         let process = self.processes[member].as_ref();
-        process.expect("it was started").signal(signal);
+        process.expect("the member is running").signal(signal);
     }
 
     /// Whether a member is sending a snapshot to another.
     pub(super) fn sends_snapshot(&self, member: usize) -> bool {
         let mut client = Client::new(&self.address(member));
         let metrics = client.request("GET", "/metrics", &[], b"");
-        let metrics = metrics.expect("a member has metrics").text();
+        let metrics = metrics
+            .expect("failed to fetch the member's metrics")
+            .text();
         let mut sending = metrics
             .lines()
             .filter(|line| line.starts_with("etcd_network_snapshot_send_inflights_total{"));
         sending.any(|line| !line.ends_with(" 0"))
     }
 
-    /// The leader, as a member sees it.
+    /// Returns the leader as reported by a member.
     pub(super) fn leader(&self, asked: usize) -> Option<usize> {
         let mut gateway = Gateway::new(&self.address(asked));
         let status = gateway.call("maintenance/status", &json!({})).ok()?;

@@ -1,6 +1,6 @@
-//! ZooKeeper's reads come from the server that is asked, as far as it has got: they aren't linearizable, and aren't
-//! meant to be. Its writes are; so are reads after a `sync`, as long as nobody else becomes leader; and what a server
-//! answers was true at the revision that it names.
+//! ZooKeeper serves reads from the local state of the connected server, so by design they are not linearizable. Its
+//! writes are linearizable, as are reads after a `sync` while the leader does not change. Every response is correct at
+//! the zxid that it reports.
 
 use caucus_history::History;
 use caucus_history::Recorder;
@@ -12,12 +12,12 @@ use crate::ensemble::{COUNT, Ensemble, Request, Session};
 use crate::scene::{judge, refused_by, turn};
 
 const KEYS: [&str; 2] = ["/a", "/b"];
-/// Each writer's, of a round.
+/// The number of writes per writer and round.
 const WRITES: usize = 25;
 const ROUNDS_MAX: usize = 40;
 const ROUNDS_SYNCED: usize = 10;
 
-/// A client's session, and its number.
+/// A client's session and its process number in the history.
 struct Client {
     session: Session,
     process: u64,
@@ -43,11 +43,11 @@ impl Client {
         let step = json!(["w", key, value]);
         self.say(recorder, Type::Invoke, step.clone(), None, vec![]);
         let request = request(key, &value.to_string());
-        let reply = self.session.call(&request).expect("it is written");
+        let reply = self.session.call(&request).expect("the write failed");
         self.say(recorder, Type::Ok, step, Some(reply.zxid), vec![0]);
     }
 
-    /// Reads a key at a server that is stopped, and goes on only once it has been asked.
+    /// Reads a key from a paused server, which is resumed only after the request has been sent.
     fn read(&mut self, recorder: &Recorder, key: &str, synced: bool, go_on: impl FnOnce()) {
         self.say(
             recorder,
@@ -58,23 +58,27 @@ impl Client {
         );
         let session = &mut self.session;
         if synced {
-            session.send(&Request::sync(key)).expect("it is sent");
+            session
+                .send(&Request::sync(key))
+                .expect("failed to send the sync");
         }
-        session.send(&Request::get(key)).expect("it is sent");
+        session
+            .send(&Request::get(key))
+            .expect("failed to send the read");
         go_on();
         if synced {
-            session.receive().expect("it is answered");
+            session.receive().expect("the sync failed");
         }
-        let reply = session.receive().expect("it is answered");
+        let reply = session.receive().expect("the read failed");
         let (value, changed) = reply.value();
-        let value: u64 = value.parse().expect("a number was written");
+        let value: u64 = value.parse().expect("the value is a number");
         let step = json!(["r", key, value]);
         self.say(recorder, Type::Ok, step, Some(reply.zxid), vec![changed]);
     }
 }
 
-/// Rounds in which a follower is stopped while the others write, and then is asked; until somebody says no, or `rounds`
-/// are over.
+/// Runs rounds that pause a follower, write through the other servers and then read from the follower. Stops at the
+/// first violation or after `rounds` rounds.
 fn lag(ensemble: &Ensemble, synced: bool, rounds: usize) -> History {
     let recorder = Recorder::new();
     let leader = ensemble.leader();
@@ -82,7 +86,7 @@ fn lag(ensemble: &Ensemble, synced: bool, rounds: usize) -> History {
     let open = |server: u16| Client::new(&recorder, &ensemble.address(server));
     let (mut writers, mut reader) = ([open(leader), open(other)], open(behind));
     for key in KEYS {
-        // It may be there from before.
+        // The znode may exist from an earlier run.
         let create = Request::create(key, "0");
         let _ = writers[0].session.call(&create);
         writers[0].write(&recorder, key, Request::set);
@@ -107,7 +111,7 @@ fn lag(ensemble: &Ensemble, synced: bool, rounds: usize) -> History {
 }
 
 #[test]
-fn reads_of_zookeeper_are_not_linearizable() {
+fn zookeeper_reads_are_not_linearizable() {
     let _turn = turn();
     let Some(ensemble) = Ensemble::start() else {
         return;
@@ -120,15 +124,12 @@ fn reads_of_zookeeper_are_not_linearizable() {
     writes.retain(|line| line.value[0][0] == "w");
     assert_eq!(judge("zookeeper writes", &History::new(writes)), []);
 
-    // The same answers, if they don't claim to be of the present.
+    // The same responses are valid if they are treated as stale reads.
     let mut stale = history.lines;
     for line in &mut stale {
         line.stale = line.value[0][0] == "r";
     }
-    assert_eq!(
-        judge("zookeeper reads of the past", &History::new(stale)),
-        []
-    );
+    assert_eq!(judge("zookeeper stale reads", &History::new(stale)), []);
 
     let synced = lag(&ensemble, true, ROUNDS_SYNCED);
     assert_eq!(judge("zookeeper reads after a sync", &synced), []);

@@ -1,19 +1,19 @@
-//! Runs take turns, and what the checkers make of each.
+//! Serializes the runs and checks their histories.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use caucus_history::{History, Recorder, Violation};
 
-/// One run at a time: elections are timed, and the machine may be small.
+/// Allows one run at a time, because elections depend on timing and the machine may be small.
 static TURN: Mutex<()> = Mutex::new(());
 
-/// Waits until nobody else runs.
+/// Waits until no other run is active.
 pub(super) fn turn() -> MutexGuard<'static, ()> {
     TURN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Ends a run when it goes, also if a test panics: nobody waits for those who are never told.
+/// Ends a run on drop, even if the test panics, so that the test does not wait for workers that were never stopped.
 pub(super) struct Ends<'r>(pub(super) &'r Recorder);
 
 impl Drop for Ends<'_> {
@@ -22,7 +22,7 @@ impl Drop for Ends<'_> {
     }
 }
 
-/// The word of all checkers; a history that is refused is kept.
+/// Runs all checkers and returns their violations. Saves the history if there are any.
 pub(super) fn judge(what: &str, history: &History) -> Vec<Violation> {
     let checked = caucus_history::check(history);
     let (found, answers) = (checked.violations, checked.answers);
@@ -33,12 +33,12 @@ pub(super) fn judge(what: &str, history: &History) -> Vec<Violation> {
         .last()
         .map_or(0, |last| last.time / 1_000_000_000);
     eprintln!(
-        "{what}: {seconds} s, {lines} lines, {answers} answers checked, {violations} violations"
+        "{what}: {seconds} s, {lines} lines, {answers} responses checked, {violations} violations"
     );
     if !found.is_empty() {
         let dir = std::path::Path::new(env!("CARGO_TARGET_TMPDIR"));
         let file = dir.join(format!("{}.jsonl", what.replace(' ', "-")));
-        std::fs::write(&file, history.to_text()).expect("the history is kept");
+        std::fs::write(&file, history.to_text()).expect("failed to save the history");
         for violation in found.iter().take(5) {
             eprintln!("{}: {violation}", file.display());
         }
@@ -46,7 +46,7 @@ pub(super) fn judge(what: &str, history: &History) -> Vec<Violation> {
     found
 }
 
-/// Those who said no, each once.
+/// Returns the distinct names of the checkers that reported violations.
 pub(super) fn refused_by(found: &[Violation]) -> Vec<&'static str> {
     let names: BTreeSet<&str> = found.iter().map(|violation| violation.checker).collect();
     names.into_iter().collect()

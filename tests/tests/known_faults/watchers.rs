@@ -1,4 +1,4 @@
-//! Watchers, and what they write down of etcd's messages.
+//! Watchers that record etcd's messages in the history.
 
 use caucus_history::Recorder;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,13 +11,13 @@ use serde_json::{Value, json};
 use crate::clients::{REGISTERS, register};
 use crate::gateway::{Watch, decode, number, revision};
 
-/// A watch of all registers, from its beginning at a revision; who resumes one goes on with it.
+/// A logical watch of registers from a start revision. It continues across reconnects.
 #[derive(Clone)]
 pub(super) struct Told {
     name: String,
     prefix: String,
     from: u64,
-    /// The last revision of which it was told something.
+    /// The last revision that the watch has received.
     pub(super) last: u64,
 }
 
@@ -31,7 +31,8 @@ impl Told {
         }
     }
 
-    /// Opens it, or opens it again behind what it was told; `progress`: asks how far it has got, too.
+    /// Opens the watch, or resumes it after the last received revision. If `progress` is set, also requests a progress
+    /// notification.
     pub(super) fn open(&self, address: &str, progress: bool) -> std::io::Result<Watch> {
         let mut requests = vec![Watch::create(&self.prefix, self.last + 1)];
         if progress {
@@ -40,7 +41,7 @@ impl Told {
         Watch::open(address, &requests)
     }
 
-    /// Writes a message down; the revision to begin at if what it wants is compacted.
+    /// Records a message. If the watch was cancelled by a compaction, returns the revision to restart from.
     pub(super) fn take(&mut self, recorder: &Recorder, message: &Value) -> Option<u64> {
         if message["canceled"] == json!(true) {
             return Some(number(&message["compact_revision"]));
@@ -51,7 +52,8 @@ impl Told {
             .flatten()
             .map(event)
             .collect();
-        // A message with changes doesn't say that there are no others up to its revision; one without does.
+        // A message with events does not guarantee completeness up to its header revision. A message without events
+        // does.
         let through = match (events.last(), message["created"] == json!(true)) {
             (Some(last), _) => last[0].as_u64().unwrap_or(0),
             (None, true) => return None,
@@ -76,17 +78,17 @@ fn event(event: &Value) -> Value {
     json!([number(&kv["mod_revision"]), decode(&kv["key"]), value])
 }
 
-/// The manner of a watcher.
+/// The behaviour of a watcher.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Manner {
-    /// It asks for progress each time that it opens a watch.
+    /// Whether the watcher requests a progress notification each time it opens a watch.
     pub(super) progress: bool,
-    /// It reads so many messages at most before it comes back, perhaps elsewhere; 0: as many as there are.
+    /// The maximum number of messages to read before reconnecting, possibly to another member. 0 means no limit.
     pub(super) messages: u64,
 }
 
-/// Watches all registers until it was told of the revision that `until` says in the end. If what it wants is
-/// compacted it begins anew at the first revision that isn't, as etcd's clients do.
+/// Watches all registers up to the revision that is eventually stored in `until`. After a compaction, restarts at the
+/// first retained revision, as etcd's clients do.
 pub(super) fn watch(
     recorder: &Recorder,
     addresses: &[String],

@@ -1,4 +1,4 @@
-//! The known faults of etcd's watches, each by itself: nothing is left to luck that needn't be.
+//! The known bugs of etcd's watches, each reproduced in isolation and as deterministically as possible.
 
 use caucus_history::Recorder;
 use std::sync::Arc;
@@ -15,22 +15,24 @@ use crate::members::{COUNT, Members, number};
 use crate::scene::{Ends, judge, refused_by, turn};
 use crate::watchers::Told;
 
-/// etcd's leader keeps 5,000 entries for those who lag behind, and more until its next snapshot.
+/// etcd's leader retains 5,000 entries for lagging followers, and more until its next snapshot.
 const ENTRIES_KEPT: u64 = 5000;
 const SNAPSHOT_COUNT: &str = "100";
-/// It has sent so many messages before it waits for an answer, each with what the writers had under way at most.
+/// The number of messages that the leader sends before it waits for a response. Each carries at most the writers'
+/// in-flight writes.
 const MESSAGES_AHEAD: u64 = 512;
 const WRITERS: u64 = 4;
 const NOT_IN_SNAPSHOT: u64 = 20;
-/// A restored watch is looked at ten times a second; leaders are given up after a second.
+/// The delay of the remaining log. etcd checks a restored watch ten times per second, and its election timeout is one
+/// second.
 const LATE: Duration = Duration::from_millis(500);
 const ATTEMPTS: usize = 5;
 
-/// Reads a watch until it was told of a revision.
+/// Reads a watch until it has reached a revision.
 fn read(recorder: &Recorder, told: &mut Told, watch: &mut Watch, until: u64) {
     while told.last < until {
-        let message = watch.message().expect("the watch can be read");
-        let message = message.expect("the watch goes on");
+        let message = watch.message().expect("failed to read the watch");
+        let message = message.expect("the watch ended unexpectedly");
         assert_eq!(told.take(recorder, &message), None, "nothing is compacted");
     }
 }
@@ -39,32 +41,33 @@ fn whys(found: &[Violation]) -> Vec<&str> {
     found.iter().map(|violation| &violation.why[..]).collect()
 }
 
-/// etcd issues 18089 and 19179: a watch may begin at the revision up to which all is compacted, and if that removed a
-/// key nobody tells it. Fixed in 3.4.36.
+/// etcd issues 18089 and 19179: a watch may start at the compacted revision, but misses a deletion at that revision.
+/// Fixed in 3.4.36.
 #[test]
-fn a_removal_at_the_compacted_revision_is_lost() {
+fn deletion_at_the_compacted_revision_is_lost() {
     let _turn = turn();
     let Some(members) = Members::start(&[]) else {
         return;
     };
     let recorder = Recorder::new();
     let mut client = Client::new(&recorder, &members.addresses(), 0);
-    client.write("/r/0", json!(1)).expect("an answer");
-    let removed = client.delete("/r/0").expect("an answer");
+    client.write("/r/0", json!(1)).expect("the write failed");
+    let removed = client.delete("/r/0").expect("the delete failed");
     let compact = json!({"revision": removed.to_string(), "physical": true});
     Gateway::new(&members.address(0)).must("kv/compaction", &compact);
     let mut told = Told::new(&recorder, "/r/", removed);
     let mut watch = told.open(&members.address(0), false).expect("a watch");
-    let last = client.write("/r/1", json!(2)).expect("an answer");
+    let last = client.write("/r/1", json!(2)).expect("the write failed");
     read(&recorder, &mut told, &mut watch, last);
     let found = judge("etcd compaction", &recorder.history());
     assert_eq!(refused_by(&found), ["watched"]);
     assert_eq!(whys(&found), [format!("/r/0 at {removed} is missing")]);
 }
 
-/// etcd issue 15220: who asks is told that his watch has got further than it has. Fixed in 3.4.25.
+/// etcd issue 15220: a requested progress notification can be ahead of the events that the watch has delivered. Fixed
+/// in 3.4.25.
 #[test]
-fn progress_is_ahead_of_events() {
+fn progress_notification_overtakes_events() {
     let _turn = turn();
     let Some(members) = Members::start(&[]) else {
         return;
@@ -73,9 +76,11 @@ fn progress_is_ahead_of_events() {
     let mut client = Client::new(&recorder, &members.addresses(), 0);
     let mut last = 0;
     for value in 1..=20 {
-        last = client.write("/r/0", json!(value)).expect("an answer");
+        last = client
+            .write("/r/0", json!(value))
+            .expect("the write failed");
     }
-    // Who is told the events within a moment isn't told too much: then another asks.
+    // The bug does not show if the events arrive immediately, so try several watches.
     for _ in 0..ATTEMPTS {
         let mut told = Told::new(&recorder, "/r/", 1);
         let mut watch = told.open(&members.address(0), true).expect("a watch");
@@ -95,13 +100,13 @@ fn progress_is_ahead_of_events() {
     );
 }
 
-/// etcd issue 15271: a member that was cut off is asked to go on where another one was, gets a snapshot of before
-/// that, and tells again what had been told. Fixed in 3.4.25.
+/// etcd issue 15271: a watch resumes on a member that was partitioned. The member then receives an older snapshot and
+/// delivers events again. Fixed in 3.4.25.
 #[test]
-fn a_watch_goes_back_in_time_with_a_snapshot() {
+fn watch_repeats_events_after_a_snapshot() {
     let _turn = turn();
     for attempt in 1..=ATTEMPTS {
-        // Others each time: a leader that has sent a snapshot keeps its entries for half a minute.
+        // Use a new cluster each time, because a leader retains its entries for 30 seconds after it sends a snapshot.
         let Some(members) = Members::start(&["--snapshot-count", SNAPSHOT_COUNT]) else {
             return;
         };
@@ -118,11 +123,11 @@ fn a_watch_goes_back_in_time_with_a_snapshot() {
         );
         return;
     }
-    panic!("no watch went back in {ATTEMPTS} attempts");
+    panic!("no watch repeated events in {ATTEMPTS} attempts");
 }
 
-/// Stops a member until it needs a snapshot, holds that back while more is written and a watch of what follows is
-/// opened there, and lets it go on; the rest of the log comes late.
+/// Pauses a member until it needs a snapshot, and holds the snapshot back while more keys are written and a watch of
+/// later revisions is opened on that member. Then releases the snapshot and delays the rest of the log.
 fn lag(members: &Members) -> Arc<Recorder> {
     let recorder = Arc::new(Recorder::new());
     let leader = members.leader(0).expect("a leader");
@@ -136,21 +141,24 @@ fn lag(members: &Members) -> Arc<Recorder> {
     let (to_it, from_leader) = ([(0, number(behind))], [(number(leader), 0)]);
     members.wires.cut(&to_it);
     members.go_on(behind);
-    wait_until("a snapshot on its way", LIMIT, || {
+    wait_until("a snapshot to be in flight", LIMIT, || {
         members.sends_snapshot(leader)
     });
     let mut client = Client::new(&recorder, &others, 0);
     let mut write = || {
         let written = client.write("/r/hot/0", Value::from(recorder.value()));
-        written.expect("an answer")
+        written.expect("the write failed")
     };
     let last = (0..NOT_IN_SNAPSHOT).map(|_| write()).max();
-    // All up to there was told to a watch at another member, if there was one.
+    // A watch on another member would have received everything up to this revision.
     let from = last.expect("some") + 1;
     let mut told = Told::new(&recorder, "/r/hot", from);
     let mut watch = told.open(&members.address(behind), false).expect("a watch");
-    let created = watch.message().expect("the watch can be read");
-    assert_eq!(created.expect("the watch goes on")["created"], json!(true));
+    let created = watch.message().expect("failed to read the watch");
+    assert_eq!(
+        created.expect("the watch ended unexpectedly")["created"],
+        json!(true)
+    );
     members.wires.delay(&from_leader, LATE);
     members.wires.reopen(&to_it);
     let end = write();
@@ -158,7 +166,7 @@ fn lag(members: &Members) -> Arc<Recorder> {
     recorder
 }
 
-/// Writes until a member that hears nothing needs a snapshot.
+/// Writes until a member that receives nothing needs a snapshot.
 fn write_much(recorder: &Arc<Recorder>, addresses: &[String]) {
     let ends = Ends(recorder);
     let begun = revision(&Gateway::new(&addresses[0]).must("kv/range", &range("/")));
@@ -169,14 +177,14 @@ fn write_much(recorder: &Arc<Recorder>, addresses: &[String]) {
             let last = &last;
             threads.spawn(move || write(recorder, addresses, n, last));
         }
-        wait_until("a member that needs a snapshot", LIMIT, || {
+        wait_until("the member to need a snapshot", LIMIT, || {
             last.load(Ordering::Acquire) > begun + lag
         });
         drop(ends);
     });
 }
 
-/// Writes a key of its own.
+/// Writes this writer's key repeatedly until the run ends.
 fn write(recorder: &Recorder, addresses: &[String], writer: u64, last: &AtomicU64) {
     let mut client = Client::new(recorder, addresses, writer as usize);
     while !recorder.is_over() {

@@ -1,4 +1,4 @@
-//! etcd's own command: each of its commands for users and roles, and its words for what may not be.
+//! etcdctl's user and role commands, and the errors that it reports for denied requests.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,7 +10,7 @@ const ETCDCTL: &str = "/usr/bin/etcdctl";
 const ROOT: &str = "root:secret";
 const ANN: &str = "ann:pw";
 
-/// The command, with certificates.
+/// Runs etcdctl over TLS.
 struct Etcdctl {
     endpoints: String,
     ca: PathBuf,
@@ -46,9 +46,9 @@ impl Etcdctl {
 }
 
 #[test]
-fn etcdctl_finds_what_it_knows() {
+fn etcdctl_auth_commands_work() {
     if !Path::new(ETCDCTL).exists() {
-        return say_skipped("there is no etcdctl");
+        return say_skipped("etcdctl is not installed");
     }
     let mut options = Options::nodes(3);
     options.args.push("--tls".to_owned());
@@ -56,7 +56,10 @@ fn etcdctl_finds_what_it_knows() {
     let data = cluster.node_dir(1);
     let etcdctl = Etcdctl {
         endpoints: cluster.endpoints().replace("http://", "https://"),
-        ca: data.parent().expect("the cluster's").join("ca.crt"),
+        ca: data
+            .parent()
+            .expect("the node directory has a parent")
+            .join("ca.crt"),
     };
     switches_on(&etcdctl);
     makes_users(&etcdctl);
@@ -118,7 +121,7 @@ fn takes_all_back(etcdctl: &Etcdctl) {
     etcdctl.fails(ROOT, revoke, "permission is not granted to the role");
     let revoke = "user revoke-role ann app";
     etcdctl.says(ROOT, revoke, "Role app is revoked from user ann");
-    // On all nodes by now, whichever is asked.
+    // Every node enforces the revocation by now, whichever one serves the request.
     for _ in 0..6 {
         etcdctl.fails(ANN, "put /app/1 x", "permission denied");
     }

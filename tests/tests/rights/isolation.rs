@@ -27,7 +27,7 @@ impl Node {
         run_at(&self.0.endpoints(), &format!("{words} --user {ROOT}")[..])
     }
 
-    /// `request` is "METHOD TARGET".
+    /// Sends a request, given as "METHOD TARGET", as `user`.
     fn send(&self, user: &str, request: &str, body: &Value) -> Answer {
         let request = request.split_once(' ').expect("a method and a target");
         ask(&mut self.0.client(1), user, request, body)
@@ -191,7 +191,9 @@ fn zookeeper_sessions_are_protected(node: &Node, other_lease: &str) {
         let lease = node.allowed(ANN, &format!("GET /v1/leases/{other_lease}"), &Value::Null);
         lease["rest"].as_f64().expect("seconds")
     };
-    wait_until("the lease ages", LIMIT, || remaining() < 599.0);
+    wait_until("the lease's remaining TTL to decrease", LIMIT, || {
+        remaining() < 599.0
+    });
     let before = remaining();
     let forged = ConnectResponse {
         session: i64::from_str_radix(other_lease, 16).expect("hexadecimal"),
@@ -229,7 +231,7 @@ fn health_checks_stay_inside_the_allowed_networks(node: &Node) {
         let instance =
             json!({ "address": address, "port": port, "check": check, "critical_after": 600 });
         node.allowed(ANN, &format!("PUT /v1/services/web/{id}"), &instance);
-        wait_until("the check is refused", LIMIT, || {
+        wait_until("the health check to be rejected", LIMIT, || {
             let shown = node.allowed(ANN, &format!("GET /v1/services/web/{id}"), &Value::Null);
             shown
                 .to_string()
@@ -263,7 +265,7 @@ fn account_inputs_mean_what_they_say(node: &Node) {
     let utf16 = "\u{feff}wide\r\n".encode_utf16().flat_map(u16::to_le_bytes);
     std::fs::write(&file, utf16.collect::<Vec<u8>>()).expect("a file");
     let set = |roles: &str| {
-        let file = file.to_str().expect("a plain path");
+        let file = file.to_str().expect("the path is valid UTF-8");
         let words = [
             "user",
             "set",
@@ -284,7 +286,7 @@ fn account_inputs_mean_what_they_say(node: &Node) {
 
 fn refusals_are_logged(node: &Node) {
     node.send("ann:hunter2", "GET /v1/leases", &Value::Null);
-    let log = wait_for("the refusals are logged", LIMIT, || {
+    let log = wait_for("the rejections to be logged", LIMIT, || {
         let log = node.0.said(1);
         log.contains("client refused: authentication failed")
             .then_some(log)
@@ -312,7 +314,7 @@ fn scheduled_backups_run_with_authentication_enabled() {
     let destination = cluster.dir().join("backups");
     let mut cluster = cluster.with(&format!("backup.to={}", destination.display()));
     cluster.up();
-    wait_until("a backup is complete", LIMIT, || {
+    wait_until("a backup to complete", LIMIT, || {
         let mut backups = std::fs::read_dir(&destination)
             .into_iter()
             .flatten()

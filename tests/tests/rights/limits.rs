@@ -1,4 +1,4 @@
-//! How much users get, and how much there may be below a prefix.
+//! Per-user limits and per-prefix quotas.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
@@ -14,7 +14,7 @@ const WATCH: &str =
     "GET /v1/watch?prefix=/ HTTP/1.0\r\nhost: a\r\nauthorization: Basic YW5uOnB3\r\n\r\n";
 
 #[test]
-fn users_get_as_much_as_their_roles_allow() {
+fn role_limits_are_enforced() {
     let cluster = Cluster::start(Options::nodes(1));
     let endpoints = cluster.endpoints();
     guard(&endpoints);
@@ -29,33 +29,38 @@ fn users_get_as_much_as_their_roles_allow() {
     let second = grant("ann:pw");
     second.assert_problem(429, "limit_reached");
     assert_eq!(second.header("retry-after"), Some("1"));
-    // Others have their own.
+    // Limits are per user.
     grant("root:secret").done();
-    let id = first["lease"].as_str().expect("its id");
+    let id = first["lease"]
+        .as_str()
+        .expect("the response contains the lease id");
     as_root(&format!("lease revoke {id}")).succeeds();
-    wait_for("the lease makes room for another", LIMIT, || {
+    wait_for("the revoked lease to free its slot", LIMIT, || {
         (grant("ann:pw").status < 300).then_some(())
     });
 
     let watch = || {
-        let mut stream = TcpStream::connect(cluster.address(1)).expect("it listens");
-        stream.write_all(WATCH.as_bytes()).expect("it listens");
+        let mut stream =
+            TcpStream::connect(cluster.address(1)).expect("failed to connect to the node");
+        stream
+            .write_all(WATCH.as_bytes())
+            .expect("failed to send the request");
         let mut head = String::new();
         let mut stream = BufReader::new(stream);
-        stream.read_line(&mut head).expect("it answers");
+        stream.read_line(&mut head).expect("the node responds");
         (stream, head)
     };
     let (first, head) = watch();
     assert!(head.contains("200"), "{head}");
     assert!(watch().1.contains("429"));
     drop(first);
-    wait_for("the watch makes room for another", LIMIT, || {
+    wait_for("the closed watch to free its slot", LIMIT, || {
         watch().1.contains("200").then_some(())
     });
 
     as_root("role set few --readwrite / --requests-per-s 1").succeeds();
     let node = &mut cluster.client(1);
-    wait_for("there is no end to what she may ask", LIMIT, || {
+    wait_for("the rate limit to reject a request", LIMIT, || {
         let read = ask(node, "ann:pw", ("GET", "/v1/kv?prefix=/"), &Value::Null);
         (read.status == 429).then_some(())
     });
@@ -74,7 +79,7 @@ fn users_get_as_much_as_their_roles_allow() {
 }
 
 #[test]
-fn there_is_no_more_below_a_prefix_than_its_quota() {
+fn prefix_quota_is_enforced() {
     let cluster = Cluster::start(Options::nodes(3));
     let endpoints = cluster.endpoints();
     run_at(&endpoints, "quota set /app/ --keys 2 --bytes 1000").succeeds();
@@ -84,9 +89,9 @@ fn there_is_no_more_below_a_prefix_than_its_quota() {
         node.put(&format!("/v1/kv/%2Fapp%2F{key}"), &json!(value))
     };
     put("a", 10).done();
-    // Nodes count now and then, so more may get in at first.
+    // Nodes measure usage periodically, so the quota may be exceeded at first.
     let mut keys = 0;
-    wait_for("the prefix is never full", LIMIT, || {
+    wait_for("the quota to reject a write", LIMIT, || {
         keys += 1;
         let answer = put(&keys.to_string(), 10);
         (answer.status == 429).then(|| answer.assert_problem(429, "limit_reached"))
@@ -98,7 +103,7 @@ fn there_is_no_more_below_a_prefix_than_its_quota() {
     let appended = cluster
         .client(1)
         .request("POST", append, &text, &[b'x'; 2000]);
-    let appended = appended.expect("it answers");
+    let appended = appended.expect("the node responds");
     appended.assert_problem(429, "limit_reached");
     run_at(&endpoints, "kv put /other/a 1").succeeds();
 
@@ -108,7 +113,7 @@ fn there_is_no_more_below_a_prefix_than_its_quota() {
     assert!(used["bytes"].as_u64() > Some(20), "{shown}");
     let delete = json!({ "then": [{ "delete": { "prefix": "/app/" } }] });
     cluster.client(1).post("/v1/txn", &delete).done();
-    wait_for("what is deleted makes room", LIMIT, || {
+    wait_for("the deletion to free quota", LIMIT, || {
         (put("b", 10).status < 300).then_some(())
     });
     run_at(&endpoints, "quota remove /app/").succeeds();

@@ -1,5 +1,5 @@
-//! Users and their rights on real nodes: by the command line, by etcd's, in an open watch, with a certificate, and for each
-//! request that there is.
+//! Users and permissions on real nodes: through the CLI and etcdctl, on open watches, with client certificates, and for
+//! every request type.
 
 mod etcdctl;
 mod isolation;
@@ -16,7 +16,7 @@ use caucus_tests::wait::{LIMIT, wait_for};
 use caucus_tests::{Cluster, Options};
 use serde_json::{Value, json};
 
-/// Makes `root`, and has rights checked.
+/// Creates the `root` user and enables authentication.
 fn guard(endpoints: &str) {
     run_at(
         endpoints,
@@ -26,7 +26,7 @@ fn guard(endpoints: &str) {
     run_at(endpoints, "auth enable").succeeds();
 }
 
-/// A request with a name and a password.
+/// Sends a request with HTTP Basic authentication.
 fn ask(node: &mut Client, user: &str, (method, target): (&str, &str), body: &Value) -> Answer {
     use base64::Engine as _;
     let pair = base64::prelude::BASE64_STANDARD.encode(user);
@@ -39,11 +39,11 @@ fn ask(node: &mut Client, user: &str, (method, target): (&str, &str), body: &Val
         text = body.to_string();
     }
     let answer = node.request(method, target, &headers, text.as_bytes());
-    answer.expect("it answers")
+    answer.expect("the node responds")
 }
 
 #[test]
-fn users_do_what_their_roles_allow_on_every_node_and_a_file_says_so() {
+fn roles_are_enforced_on_every_node_and_audited() {
     let cluster = Cluster::prepare(Options::nodes(3));
     let audit = cluster.dir().join("audit.jsonl");
     let mut cluster = cluster.with(&format!("audit.file={}", audit.display()));
@@ -57,7 +57,7 @@ fn users_do_what_their_roles_allow_on_every_node_and_a_file_says_so() {
     let as_root = |words: &str| run_at(&endpoints, &format!("{words} --user root:secret")[..]);
     as_root("role set app --readwrite /app/ --read /shared/").succeeds();
     as_root("user set ann --roles app --new-password pw").succeeds();
-    // Another node has not heard of her yet, and lets her in all the same.
+    // A node that has not yet learned of the new user must still authenticate her.
     for node in cluster.nodes() {
         let node = &mut cluster.client(node);
         let put = ask(node, "ann:pw", ("PUT", "/v1/kv/%2Fapp%2Fa"), &json!(1));
@@ -74,7 +74,7 @@ fn users_do_what_their_roles_allow_on_every_node_and_a_file_says_so() {
     as_root("role set app --readwrite /app/ --readwrite /@lock/x/").succeeds();
     run(&lock[..]).succeeds();
 
-    wait_for("the file has all", LIMIT, || {
+    wait_for("all audit log entries", LIMIT, || {
         let text = std::fs::read_to_string(&audit).ok()?;
         let lines = text
             .lines()
@@ -92,9 +92,9 @@ fn users_do_what_their_roles_allow_on_every_node_and_a_file_says_so() {
     });
 }
 
-/// What is open when a right goes: nothing more comes, and the client hears why.
+/// Revoking a permission ends an open watch: no further events arrive, and the client receives the reason.
 #[test]
-fn a_watch_ends_with_the_right_to_it() {
+fn watch_ends_when_its_permission_is_revoked() {
     let cluster = Cluster::start(Options::nodes(1));
     let endpoints = cluster.endpoints();
     guard(&endpoints);
@@ -102,12 +102,17 @@ fn a_watch_ends_with_the_right_to_it() {
     as_root("role set app --read /app/").succeeds();
     as_root("user set ann --roles app --new-password pw").succeeds();
 
-    let mut stream = TcpStream::connect(cluster.address(1)).expect("it listens");
+    let mut stream = TcpStream::connect(cluster.address(1)).expect("failed to connect to the node");
     let ask = "GET /v1/watch?prefix=/app/&initial HTTP/1.0\r\nhost: a\r\nauthorization: Basic YW5uOnB3\r\n\r\n";
-    stream.write_all(ask.as_bytes()).expect("it listens");
+    stream
+        .write_all(ask.as_bytes())
+        .expect("failed to send the request");
     let mut lines = BufReader::new(stream.try_clone().expect("a copy")).lines();
     let mut until = |wanted: &str| loop {
-        let line = lines.next().expect("it goes on").expect("it is text");
+        let line = lines
+            .next()
+            .expect("the stream ended unexpectedly")
+            .expect("failed to read a line");
         assert!(!line.contains("hidden"), "{line}");
         if line.contains(wanted) {
             return;
@@ -120,7 +125,7 @@ fn a_watch_ends_with_the_right_to_it() {
     until("permission_denied");
     let mut rest = String::new();
     for line in lines {
-        rest += &line.expect("it is text");
+        rest += &line.expect("failed to read a line");
     }
     assert!(!rest.contains("hidden"), "{rest}");
     _ = stream.read(&mut [0]);

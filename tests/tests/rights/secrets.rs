@@ -63,7 +63,8 @@ fn openssl(dir: &Path, words: &str) {
     .succeeds();
 }
 
-/// Creates what common tutorials do: a self-signed CA certificate for the node, client certificates, and a version 1 CRL.
+/// Creates the files that common tutorials produce: a self-signed CA certificate for the node, client certificates, and
+/// a version 1 CRL.
 fn tutorial_files(dir: &Path) {
     let key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
     let host = "-subj /CN=localhost -addext subjectAltName=DNS:localhost,IP:127.0.0.1";
@@ -113,7 +114,7 @@ fn tutorial_certificates_work_and_refusals_are_explained() {
             "{words} --endpoints {endpoints} --cacert {ca} --cert {name}.crt --key {name}.key"
         )[..])
     };
-    wait_until("the node serves", LIMIT, || {
+    wait_until("the node to become ready", LIMIT, || {
         caucus("root", "kv put a 1").code == Some(0)
     });
     caucus("root", "user set root --roles root").succeeds();

@@ -1,4 +1,4 @@
-//! The tables of `docs/security.md`: each request has its line there, and nobody without the right gets it done.
+//! The permission tables of `docs/operate/security.md`: every request has a row, and fails without the documented permission.
 
 use std::collections::BTreeMap;
 
@@ -8,19 +8,19 @@ use serde_json::{Value, json};
 
 use super::{ask, guard};
 
-/// From the code in the first column to the words in the second.
+/// Maps each request in the first column to the requirement in the second.
 fn documented() -> BTreeMap<String, String> {
-    let page = sources::root().join("docs/security.md");
-    let page = std::fs::read_to_string(page).expect("the page");
+    let page = sources::root().join("docs/operate/security.md");
+    let page = std::fs::read_to_string(page).expect("failed to read docs/operate/security.md");
     let mut found = BTreeMap::new();
     for line in page.lines().filter(|line| line.starts_with("| `")) {
         let columns: Vec<&str> = line.trim_matches('|').split(" | ").collect();
         let [what, needs] = columns[..] else {
             continue;
         };
-        // Every second piece stands between backticks.
+        // Every second fragment is between backticks.
         for code in what.split('`').skip(1).step_by(2) {
-            // `GET PUT /v1/…` stands for two.
+            // `GET PUT /v1/…` denotes two requests.
             let (methods, path) = match code.rsplit_once(' ') {
                 Some((methods, path)) => (methods, format!(" {path}")),
                 None => (code, String::new()),
@@ -28,26 +28,31 @@ fn documented() -> BTreeMap<String, String> {
             for method in methods.split(' ') {
                 let name = format!("{method}{path}");
                 let before = found.insert(name.clone(), needs.trim().to_owned());
-                assert_eq!(before, None, "{name} stands there twice");
+                assert_eq!(before, None, "{name} is listed twice");
             }
         }
     }
     found
 }
 
-/// The requests that a definition of messages knows, with a word before each.
+/// Returns the request types of a protobuf file, each prefixed with `before`.
 fn requests(file: &str, before: &str) -> Vec<String> {
-    let text = std::fs::read_to_string(sources::root().join(file)).expect("the definitions");
-    let (_, rest) = text.split_once("message Request {").expect("the message");
-    let (_, rest) = rest.split_once("oneof body {").expect("its kinds");
-    let (kinds, _) = rest.split_once("  }").expect("their end");
+    let text = std::fs::read_to_string(sources::root().join(file))
+        .expect("failed to read the protobuf file");
+    let (_, rest) = text
+        .split_once("message Request {")
+        .expect("the file defines Request");
+    let (_, rest) = rest
+        .split_once("oneof body {")
+        .expect("Request has a oneof body");
+    let (kinds, _) = rest.split_once("  }").expect("the oneof is closed");
     let kinds = kinds.lines().filter(|line| line.ends_with(';'));
     let name = |line: &str| Some(format!("{before}{}", line.split_whitespace().nth(1)?));
     kinds.filter_map(name).collect()
 }
 
 #[test]
-fn every_call_between_nodes_has_its_line() {
+fn every_peer_request_is_documented() {
     let documented = documented();
     let mut all = requests("shard/api/proto/shard.proto", "shard.");
     all.extend(requests("shard/api/proto/placement.proto", "placement."));
@@ -57,13 +62,13 @@ fn every_call_between_nodes_has_its_line() {
     for name in all {
         assert!(
             documented.contains_key(&name),
-            "`{name}` has no line in docs/security.md"
+            "`{name}` has no row in docs/operate/security.md"
         );
     }
 }
 
 #[test]
-fn nobody_gets_done_what_needs_a_right() {
+fn every_http_operation_enforces_its_documented_permission() {
     let documented = documented();
     let cluster = Cluster::start(Options::nodes(1));
     let endpoints = cluster.endpoints();
@@ -82,7 +87,8 @@ fn nobody_gets_done_what_needs_a_right() {
         for (method, operation) in methods.as_object().expect("methods") {
             let name = format!("{} {path}", method.to_uppercase());
             let needs = documented.get(&name);
-            let needs = needs.unwrap_or_else(|| panic!("`{name}` has no line in docs/security.md"));
+            let needs =
+                needs.unwrap_or_else(|| panic!("`{name}` has no row in docs/operate/security.md"));
             let target = path.replace("{key}", "a").replace(['{', '}'], "");
             let bodies = operation["requestBody"]["content"].as_object();
             let body = bodies.and_then(|bodies| bodies.values().next());
@@ -92,7 +98,7 @@ fn nobody_gets_done_what_needs_a_right() {
             });
             let status = |node: &mut _, user| {
                 let answer = ask(node, user, (&method.to_uppercase(), &target), &body);
-                // A batch is answered operation by operation.
+                // A batch reports a result for each operation.
                 match path == "/v1/batch" && answer.text().contains("permission_denied") {
                     true => 403,
                     false => answer.status,
@@ -100,7 +106,7 @@ fn nobody_gets_done_what_needs_a_right() {
             };
             let (stranger, bare) = (status(node, ""), status(node, "bare:pw"));
             match &needs[..] {
-                // The password of the example is nobody's.
+                // The example's password belongs to no user.
                 "nothing" if method == "post" => assert_eq!(stranger, 401, "{name}"),
                 "nothing" => assert!(![401, 403].contains(&stranger), "{name}: {stranger}"),
                 "a user" => assert!(
@@ -118,9 +124,9 @@ fn nobody_gets_done_what_needs_a_right() {
     assert!(count > 50, "{count}");
 }
 
-/// Of etcd's API, by its gateway, which calls the same methods.
+/// Tests etcd's API through its gateway, which calls the same methods.
 #[test]
-fn the_same_with_etcds_calls() {
+fn every_etcd_call_enforces_its_documented_permission() {
     let documented = documented();
     let cluster = Cluster::start(Options::nodes(1));
     let endpoints = cluster.endpoints();
@@ -142,18 +148,19 @@ fn the_same_with_etcds_calls() {
             if let Some(name) = line.strip_prefix("service ") {
                 service = name.trim_end_matches([' ', '{']);
             } else if let Some(call) = line.strip_prefix("rpc ") {
-                let (name, rest) = call.split_once('(').expect("its message");
+                let (name, rest) = call.split_once('(').expect("the rpc has a request type");
                 calls.insert(format!("{service}.{name}"), rest.contains("stream "));
             }
         }
     }
     assert!(calls.len() > 40, "{calls:?}");
     let gateway = sources::root().join("router/etcd/wire/src/gateway/mod.rs");
-    let gateway = std::fs::read_to_string(gateway).expect("the gateway");
+    let gateway = std::fs::read_to_string(gateway).expect("failed to read the gateway's source");
     let plain = |name: &str| name.replace(['_', '.', ':'], "").to_lowercase();
     for (name, is_stream) in calls {
         let needs = documented.get(&name);
-        let needs = needs.unwrap_or_else(|| panic!("`{name}` has no line in docs/security.md"));
+        let needs =
+            needs.unwrap_or_else(|| panic!("`{name}` has no row in docs/operate/security.md"));
         let is_it = |line: &&str| {
             line.split(" => ")
                 .nth(1)
@@ -163,7 +170,7 @@ fn the_same_with_etcds_calls() {
             continue;
         };
         let target = line.split('"').nth(1).expect("a path");
-        // A key, for those calls that want one.
+        // Include a key for the calls that require one.
         let read = json!([{ "requestRange": { "key": "YQ==" } }]);
         let body = json!({ "key": "YQ==", "name": "YQ==", "success": read, "failure": read });
         let mut said = |user| {

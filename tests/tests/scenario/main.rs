@@ -1,5 +1,5 @@
-//! A day's primitives at once: configuration, a lock, an election, a registry, a topic and a lease are used for two
-//! minutes while nodes are killed at random. Every promise that was made meanwhile is looked at afterwards.
+//! A mixed workload: configuration, a lock, an election, a service registry, a topic and a lease are used concurrently
+//! for two minutes while random nodes are killed. Every guarantee is checked afterwards.
 
 mod workers;
 
@@ -12,14 +12,14 @@ use caucus_tests::random::Random;
 use caucus_tests::wait::{Stopwatch, pause};
 use caucus_tests::{Cluster, Options};
 
-/// The length of the run.
+/// The duration of the run.
 const DAY: Duration = Duration::from_secs(120);
-/// Between two kills the cluster is whole for so long.
+/// The time for which all nodes are up between two kills.
 const WHOLE: Duration = Duration::from_secs(3);
-/// Without the node it goes on for so long.
+/// The time for which a killed node stays down.
 const WITHOUT: Duration = Duration::from_secs(4);
 
-/// Lets time pass in which others work.
+/// Waits while the workers run.
 fn go_on_for(time: Duration) {
     let begun = Stopwatch::start();
     while begun.elapsed() < time {
@@ -34,7 +34,7 @@ fn join<T>(worker: JoinHandle<T>) -> T {
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// Works beside the others until it is over.
+/// Spawns a worker that runs until `over` is set.
 fn begin<T: Send + 'static>(
     over: &Arc<AtomicBool>,
     any: workers::Any,
@@ -45,7 +45,7 @@ fn begin<T: Send + 'static>(
 }
 
 #[test]
-fn a_day_of_primitives_while_nodes_are_killed() {
+fn mixed_recipe_workload_survives_node_failures() {
     let mut cluster = Cluster::start(Options::nodes(3));
     let over = Arc::new(AtomicBool::new(false));
     let any = |at| workers::Any::of(&cluster).starting_at(at);
@@ -74,7 +74,7 @@ fn a_day_of_primitives_while_nodes_are_killed() {
     workers::check_that_all_ends(&mut any);
 }
 
-/// Kills one node after the other, and lets it come back; how often.
+/// Repeatedly kills and restarts a random node. Returns the number of kills.
 fn kill_at_random(cluster: &mut Cluster) -> usize {
     let mut random = Random::new(0x5eed_0f0d_a15a_daca);
     let begun = Stopwatch::start();

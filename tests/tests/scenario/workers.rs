@@ -1,4 +1,4 @@
-//! The work that goes on all the time, and its results.
+//! The background workers and the checks of their results.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,12 +11,12 @@ use caucus_tests::stream::Messages;
 use caucus_tests::wait::{LIMIT, Stopwatch, pause, wait_for, wait_until};
 use serde_json::{Value, json};
 
-/// The time of what is to stay alive: longer than an election and a restart together.
+/// The TTL of the lease and the service instance. It exceeds an election plus a restart.
 const TTL_S: u64 = 8;
-/// The most that a policy may keep; more may be published in the time.
+/// The maximum number of versions that a policy can retain. The run may publish more.
 const VERSIONS_KEPT: usize = 10_000;
 
-/// Any node that answers.
+/// A client that fails over between all nodes.
 pub(super) struct Any {
     addresses: Vec<String>,
     clients: Vec<Client>,
@@ -37,7 +37,7 @@ impl Any {
         self
     }
 
-    /// One attempt; none if it was no use, and then the next one asks another node.
+    /// Makes one attempt. On a transport or server error, returns `None` and switches to the next node.
     fn try_send(&mut self, what: (&str, &str), name: Option<&str>, body: &Value) -> Option<Answer> {
         let at = self.at % self.clients.len();
         let sent = self.clients[at].try_send_as(name, what, body);
@@ -49,7 +49,7 @@ impl Any {
         answer
     }
 
-    /// Until there is an answer. Sent again only as what it is: reads, or with a name.
+    /// Retries until a final response arrives. A retry is safe only for a read or with an idempotency key.
     #[track_caller]
     fn send(&mut self, what: (&str, &str), name: Option<&str>, body: &Value) -> Answer {
         wait_for(what.1, LIMIT, || {
@@ -78,7 +78,7 @@ pub(super) fn prepare(any: &mut Any) {
     assert_eq!(any.get("/v1/config/day?policy"), policy);
 }
 
-/// Publishes again and again; which version each value became.
+/// Publishes values repeatedly. Returns the version and value of each publication.
 pub(super) fn publish_configuration(mut any: Any, over: &AtomicBool) -> Vec<(u64, u64)> {
     let mut published = Vec::new();
     let mut value = 0;
@@ -97,7 +97,7 @@ pub(super) fn publish_configuration(mut any: Any, over: &AtomicBool) -> Vec<(u64
     published
 }
 
-/// Each publication has become one version, in order, and is there as such.
+/// Asserts that each publication created exactly one version, in order, and that the retained versions are readable.
 pub(super) fn check_configuration(any: &mut Any, published: &[(u64, u64)]) {
     assert!(
         published.len() > 20,
@@ -120,7 +120,7 @@ pub(super) fn check_configuration(any: &mut Any, published: &[(u64, u64)]) {
     assert_eq!(now["version"], json!(published.len()));
 }
 
-/// Counts while it holds the lock; the tokens under which that was certainly done.
+/// Increments a counter under the lock. Returns the tokens of the increments that definitely succeeded.
 pub(super) fn count_under_lock(mut any: Any, over: &AtomicBool) -> Vec<u64> {
     let mut tokens = Vec::new();
     let path = kv::path("/day/count");
@@ -157,13 +157,13 @@ pub(super) fn count_under_lock(mut any: Any, over: &AtomicBool) -> Vec<u64> {
     tokens
 }
 
-/// Nothing that was counted is lost.
+/// Asserts that no increment was lost.
 pub(super) fn check_lock(any: &mut Any, mut tokens: Vec<u64>) {
     let taken = tokens.len();
     assert!(taken > 50, "the lock was held only {taken} times");
     tokens.sort_unstable();
     tokens.dedup();
-    assert_eq!(tokens.len(), taken, "a token was given twice");
+    assert_eq!(tokens.len(), taken, "a token was issued twice");
     let counted = any.get(&kv::path("/day/count"))["value"].as_u64();
     assert!(
         counted.is_some_and(|counted| counted >= taken as u64),
@@ -171,7 +171,7 @@ pub(super) fn check_lock(any: &mut Any, mut tokens: Vec<u64>) {
     );
 }
 
-/// Leads and resigns; the tokens of its leaderships.
+/// Campaigns and resigns repeatedly. Returns the token of each leadership.
 pub(super) fn lead_and_resign(mut any: Any, over: &AtomicBool) -> Vec<u64> {
     let mut tokens: Vec<u64> = Vec::new();
     while !over.load(Ordering::Acquire) {
@@ -184,7 +184,7 @@ pub(super) fn lead_and_resign(mut any: Any, over: &AtomicBool) -> Vec<u64> {
         let token = led["token"].as_u64().expect("a token");
         assert!(
             tokens.last().is_none_or(|last| *last < token),
-            "tokens rise"
+            "tokens increase"
         );
         tokens.push(token);
         _ = any.try_send(("POST", "/v1/elections/day/resign"), None, &led);
@@ -197,10 +197,11 @@ pub(super) fn check_election(mut tokens: Vec<u64>) {
     assert!(led > 20, "only {led} leaderships");
     tokens.sort_unstable();
     tokens.dedup();
-    assert_eq!(tokens.len(), led, "two had the same token");
+    assert_eq!(tokens.len(), led, "two leaders had the same token");
 }
 
-/// Stays registered by heartbeats, and is found all the time; how many were answered.
+/// Keeps an instance registered with heartbeats and checks that it stays discoverable. Returns the number of
+/// acknowledged heartbeats.
 pub(super) fn stay_registered(mut any: Any, over: &AtomicBool) -> usize {
     let target = "/v1/services/day/one";
     let body = json!({"address": "h", "port": 1, "ttl": TTL_S});
@@ -212,13 +213,13 @@ pub(super) fn stay_registered(mut any: Any, over: &AtomicBool) -> usize {
         let sent = Stopwatch::start();
         let beaten = any.try_send(("POST", &beat), None, &json!({}));
         if let Some(beaten) = beaten.filter(|beaten| !beaten.is_retryable()) {
-            // Only if nobody could be reached for its whole time may it have gone.
+            // The instance may expire only if no node was reachable for its whole TTL.
             let in_time = last.elapsed() < Duration::from_secs(TTL_S);
             assert!(beaten.status == 204 || !in_time, "{}", beaten.text());
             assert_eq!(
                 beaten.status,
                 204,
-                "nobody answered for {:?}",
+                "no heartbeat was acknowledged for {:?}",
                 last.elapsed()
             );
             (beats, last) = (beats + 1, sent);
@@ -234,7 +235,7 @@ pub(super) fn stay_registered(mut any: Any, over: &AtomicBool) -> usize {
     beats
 }
 
-/// Publishes; which message has which offset.
+/// Publishes messages. Returns the value at each offset.
 pub(super) fn publish_messages(mut any: Any, over: &AtomicBool) -> BTreeMap<u64, u64> {
     let mut said = BTreeMap::new();
     let mut next = 0_u64;
@@ -251,7 +252,7 @@ pub(super) fn publish_messages(mut any: Any, over: &AtomicBool) -> BTreeMap<u64,
     said
 }
 
-/// Reads what is published, through streams that are cut and asked for again; offset and value.
+/// Subscribes to the topic and resumes whenever the stream ends. Returns the offset and value of each message.
 pub(super) fn read_messages(any: Any, over: &AtomicBool) -> Vec<(u64, u64)> {
     let mut read: Vec<(u64, u64)> = Vec::new();
     let mut at = 0;
@@ -278,25 +279,25 @@ pub(super) fn read_messages(any: Any, over: &AtomicBool) -> Vec<(u64, u64)> {
     read
 }
 
-/// Each message once, at its offset, none missing; and so it was read.
+/// Asserts that each message was stored and read exactly once, at its offset, without gaps.
 pub(super) fn check_messages(any: &mut Any, said: &BTreeMap<u64, u64>, read: &[(u64, u64)]) {
     assert!(said.len() > 100, "only {} messages", said.len());
     for (at, (offset, value)) in said.iter().enumerate() {
         assert_eq!((*offset, *value), (at as u64, at as u64));
     }
-    assert!(read.len() > 50, "only {} were read", read.len());
+    assert!(read.len() > 50, "only {} messages were read", read.len());
     for (at, (offset, value)) in read.iter().enumerate() {
         assert_eq!(
             (*offset, *value),
             (at as u64, at as u64),
-            "read in order, each once"
+            "messages are read in order, exactly once"
         );
     }
     let shown = any.get("/v1/topics/day");
     assert_eq!(shown["next"], json!(said.len()));
 }
 
-/// Keeps a lease with keys in several groups alive; how often that was answered.
+/// Renews a lease that has keys in several groups. Returns the number of acknowledged keepalives.
 pub(super) fn keep_a_lease(mut any: Any, over: &AtomicBool) -> usize {
     let granted = any.send(("POST", "/v1/leases"), None, &json!({ "ttl": TTL_S }));
     let lease = granted.json()["lease"]
@@ -329,21 +330,21 @@ pub(super) fn keep_a_lease(mut any: Any, over: &AtomicBool) -> usize {
     kept
 }
 
-/// Leases that nobody keeps alive any more go, with all their keys.
+/// Asserts that leases expire with all their keys once the keepalives stop.
 pub(super) fn check_that_all_ends(any: &mut Any) {
-    wait_until("the lease's keys have gone", LIMIT, || {
+    wait_until("the lease's keys to be deleted", LIMIT, || {
         let listed = any.get("/v1/kv?prefix=/day-lease/");
         listed["items"] == json!([])
     });
-    wait_until("the instance has gone", LIMIT, || {
+    wait_until("the instance to expire", LIMIT, || {
         any.get("/v1/services/day")["instances"] == json!([])
     });
-    wait_until("nobody holds or waits", LIMIT, || {
+    wait_until("the lock to have no holder or waiter", LIMIT, || {
         let lock = any.get("/v1/locks/day");
         lock["holders"] == json!([]) && lock["waiters"] == json!([])
     });
-    // Each is seen as long as a step of its end is left, and so a moment longer than its keys.
-    wait_until("no lease is left", LIMIT, || {
+    // A lease is listed until the last step of its revocation, so it briefly outlives its keys.
+    wait_until("all leases to expire", LIMIT, || {
         any.get("/v1/leases")["leases"] == json!([])
     });
 }

@@ -1,4 +1,4 @@
-//! The error table of `docs/http-api.md` agrees with the server's `Code` enum.
+//! The error table of `docs/use/http-api.md` agrees with the server's `Code` enum.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ fn describe(name: &str, status: &str, is_retryable: bool) -> String {
     format!("{name} (status {status}, retryable: {is_retryable})")
 }
 
-/// The number of a constant such as `NOT_FOUND`.
+/// Returns the status code of a constant such as `NOT_FOUND`.
 fn status_number(constant: &str) -> String {
     let reason = constant.replace('_', " ");
     let matches = |status: &StatusCode| {
@@ -26,10 +26,12 @@ fn status_number(constant: &str) -> String {
     all.find(matches).expect(constant).as_str().to_owned()
 }
 
-/// The entries of the `codes!` invocation. This crate does not link the frontend, so it reads the source.
+/// Returns the entries of the `codes!` invocation. This crate does not link the frontend, so it reads the source.
 fn defined() -> BTreeSet<String> {
     let source = read("router/http/src/problem.rs");
-    let (_, entries) = source.split_once("\ncodes! {\n").expect("the codes");
+    let (_, entries) = source
+        .split_once("\ncodes! {\n")
+        .expect("the source invokes codes!");
     let entries = entries.lines().take_while(|line| *line != "}");
     let entries = entries.map(str::trim);
     let entries = entries.filter(|line| !line.is_empty() && !line.starts_with("//"));
@@ -42,8 +44,10 @@ fn defined() -> BTreeSet<String> {
 }
 
 fn documented() -> BTreeSet<String> {
-    let page = read("docs/http-api.md");
-    let (_, table) = page.split_once("| status | codes |").expect("the table");
+    let page = read("docs/use/http-api.md");
+    let (_, table) = page
+        .split_once("| status | codes |")
+        .expect("the page has the error table");
     let mut found = BTreeSet::new();
     for row in table.lines().skip(2).take_while(|row| row.starts_with('|')) {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
@@ -59,7 +63,7 @@ fn documented() -> BTreeSet<String> {
 fn every_error_code_is_documented_with_its_status() {
     let (defined, documented) = (defined(), documented());
     let missing: Vec<String> = defined.difference(&documented).cloned().collect();
-    assert_none("missing from the table in docs/http-api.md", &missing);
+    assert_none("missing from the table in docs/use/http-api.md", &missing);
     let stale: Vec<String> = documented.difference(&defined).cloned().collect();
-    assert_none("only in the table in docs/http-api.md", &stale);
+    assert_none("only in the table in docs/use/http-api.md", &stale);
 }

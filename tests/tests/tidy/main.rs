@@ -1,5 +1,6 @@
-//! Rules that a compiler doesn't check: sizes, arrows between crates, names, words; the documentation in `pages`
-//! and `error_codes`; skipped tests in `skips`; the build and CI scripts in `scripts`.
+//! Rules that the compiler does not check: file and function sizes, crate dependencies, names and forbidden words.
+//! `pages` and `error_codes` check the documentation, `skips` checks skipped tests, and `scripts` checks the build and
+//! CI scripts.
 
 mod error_codes;
 mod pages;
@@ -14,16 +15,15 @@ use caucus_tests::sources::{self, Source, functions};
 const FILE_LINES_MAX: usize = 600;
 const FUNCTION_LINES_MAX: usize = 70;
 
-/// The crates that each may use, of those in this repository. Arrows go one way: pure rooms know nobody
-/// (but for `planted`, which is nothing in what is shipped), the three services know each other only
-/// through `api`.
+/// The workspace crates that each crate may depend on. Dependencies point one way: pure crates depend on nothing except
+/// `planted`, which is empty in release builds, and the three services know each other only through `api`.
 const ARROWS: [(&str, &str); 37] = [
     ("base2histogram", ""),
     ("display-more", ""),
     ("caucus-ring", ""),
     ("caucus-accounts", ""),
     ("caucus-planted", ""),
-    // The engine tests itself without power.
+    // The engine's own tests simulate power loss.
     ("caucus-engine", "planted power"),
     ("caucus-peer", ""),
     ("caucus-tls", ""),
@@ -45,7 +45,7 @@ const ARROWS: [(&str, &str); 37] = [
     ("caucus-zookeeper", ""),
     ("caucus-sdk", "tls"),
     ("caucus-history", ""),
-    // It knows no protocol and no recipe: those are the frontend's, whose tests play the groups.
+    // The router knows no protocol and no recipe. Those belong to the frontend, whose tests fake the groups.
     ("caucus-router", "api client metrics peer planted ring"),
     (
         "caucus-access",
@@ -110,7 +110,7 @@ fn files_are_short() {
     assert_none("files over 600 lines", &long.collect::<Vec<_>>());
 }
 
-/// One function a crate may be longer, if it is one flat `match`.
+/// Each crate may have one longer function if that function is a single flat `match`.
 #[test]
 fn functions_are_short() {
     let mut excused = BTreeSet::new();
@@ -139,7 +139,7 @@ fn functions_are_short() {
 }
 
 #[test]
-fn crates_use_only_whom_they_may() {
+fn crates_use_only_allowed_dependencies() {
     let allowed = BTreeMap::from(ARROWS);
     let mut wrong = Vec::new();
     let mut seen = BTreeSet::new();
@@ -147,13 +147,16 @@ fn crates_use_only_whom_they_may() {
         .iter()
         .filter(|source| source.path.ends_with("/Cargo.toml"))
     {
-        let manifest: toml::Table = source.text.parse().expect("cargo reads it too");
+        let manifest: toml::Table = source.text.parse().expect("the manifest is valid TOML");
         let name = manifest["package"]["name"]
             .as_str()
-            .expect("crates have names")
+            .expect("the crate has a name")
             .to_owned();
         let Some(allowed) = allowed.get(name.as_str()) else {
-            wrong.push(format!("{}: no arrows are drawn for {name}", source.path));
+            wrong.push(format!(
+                "{}: no allowed dependencies are listed for {name}",
+                source.path
+            ));
             continue;
         };
         for used in uses(&manifest) {
@@ -162,7 +165,7 @@ fn crates_use_only_whom_they_may() {
             }
         }
         if manifest.get("lints").is_none() {
-            wrong.push(format!("{name} doesn't take the workspace's lints"));
+            wrong.push(format!("{name} does not inherit the workspace lints"));
         }
         seen.insert(name);
     }
@@ -170,7 +173,7 @@ fn crates_use_only_whom_they_may() {
     assert_eq!(seen.len(), ARROWS.len(), "{seen:?}");
 }
 
-/// The crates of this repository in any table of dependencies.
+/// Returns the workspace crates in any dependency table.
 fn uses(manifest: &toml::Table) -> BTreeSet<String> {
     let tables = ["dependencies", "dev-dependencies", "build-dependencies"];
     let tables = tables
@@ -182,10 +185,10 @@ fn uses(manifest: &toml::Table) -> BTreeSet<String> {
         .collect()
 }
 
-/// Behind `caucus_<subsystem>_<what>` stands the unit; things that are counted are their own unit, in the
-/// plural, and the numbers of the design have none.
+/// A metric name is `caucus_<subsystem>_<what>` followed by its unit. A count uses the plural of the counted thing as
+/// its unit. Epochs, revisions, terms and indexes have no unit.
 #[test]
-fn metric_names_have_one_form() {
+fn metric_names_follow_the_convention() {
     let mut wrong = Vec::new();
     let mut names: BTreeMap<String, String> = BTreeMap::new();
     for source in sources::rust().iter().filter(|source| is_metrics(source)) {
@@ -228,8 +231,8 @@ fn literals(line: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-fn nothing_is_left_to_do() {
-    // Spelled in two parts, so that this file doesn't find itself.
+fn no_unfinished_work_markers_remain() {
+    // Each marker is split in two, so that this file does not match itself.
     let macros = [
         concat!("todo", "!("),
         concat!("unimplemented", "!("),
@@ -251,12 +254,12 @@ fn nothing_is_left_to_do() {
             }
         }
     }
-    assert_none("left to do", &found);
+    assert_none("unfinished work markers", &found);
 }
 
-/// Paths of one machine make no sense on another.
+/// Paths that are specific to one machine are meaningless on another.
 #[test]
-fn no_machine_is_named() {
+fn no_machine_specific_paths_appear() {
     let places = [
         concat!("/ro", "ot/"),
         concat!("/ho", "me/"),
@@ -265,7 +268,7 @@ fn no_machine_is_named() {
     let mut found = Vec::new();
     for source in sources::all() {
         for (number, line) in source.text.lines().enumerate() {
-            // Behind a letter or another segment it is part of something else.
+            // After a letter or another path segment, the match is part of a longer path.
             let named = places.iter().any(|place| {
                 line.match_indices(place).any(|(at, _)| {
                     let before = line[..at].chars().next_back();
@@ -277,5 +280,5 @@ fn no_machine_is_named() {
             }
         }
     }
-    assert_none("paths of a machine", &found);
+    assert_none("machine-specific paths", &found);
 }

@@ -1,4 +1,4 @@
-//! The documentation: whatever a page names exists, and whoever cites a section finds it.
+//! Documentation checks: every file, link and function that a page names exists, as does every cited section.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use caucus_tests::sources::{self, Source};
 use crate::assert_none;
 
 const README_LINES_MAX: usize = 80;
-/// Folders at the top: a word that begins with one is a path.
+/// The top-level folders. A word that starts with one is treated as a path.
 const ROOMS: [&str; 6] = [
     "deploy/",
     "placement/",
@@ -17,7 +17,7 @@ const ROOMS: [&str; 6] = [
     ".ci/",
 ];
 
-/// All pages, and a way to ask what else there is.
+/// All pages, and a function that checks whether a path exists.
 struct Site {
     pages: Vec<Source>,
     exists: fn(&str) -> bool,
@@ -36,7 +36,7 @@ impl Site {
         self.pages.iter().find(|page| page.path == path)
     }
 
-    /// Links of a page that lead nowhere: to no file, or to no heading of a page.
+    /// Returns the links of a page whose target file or heading does not exist.
     fn broken_links(&self, page: &Source) -> Vec<String> {
         let links = links(&page.text).filter(|link| !link.contains("://"));
         let leads = |link: &&str| {
@@ -57,7 +57,7 @@ impl Site {
             .collect()
     }
 
-    /// Paths in the text of a page, from the top of the repository, that aren't there.
+    /// Returns the repository paths that a page mentions and that do not exist.
     fn missing_paths(&self, page: &Source) -> Vec<String> {
         let missing = paths(&page.text).filter(|path| !(self.exists)(path));
         missing
@@ -65,7 +65,7 @@ impl Site {
             .collect()
     }
 
-    /// Sections that a file cites, as in `protocols.md §2`, and no page has.
+    /// Returns the sections that a file cites, as in `protocols.md §2`, and that no page has.
     fn missing_sections(&self, source: &Source) -> Vec<String> {
         let has = |(name, number): &(&str, u32)| {
             let named = |page: &&Source| page.path.rsplit('/').next() == Some(name);
@@ -85,7 +85,7 @@ fn links(text: &str) -> impl Iterator<Item = &str> {
     after.filter_map(|rest| rest.split(')').next())
 }
 
-/// A link of a page, from the top of the repository.
+/// Resolves a page's link to a path relative to the repository root.
 fn beside(page: &str, link: &str) -> String {
     let mut path: Vec<&str> = page.split('/').collect();
     path.pop();
@@ -104,7 +104,7 @@ fn headings(text: &str) -> impl Iterator<Item = &str> {
     lines.map(|line| line.trim_start_matches('#').trim())
 }
 
-/// As a heading is linked to.
+/// Returns the link anchor of a heading.
 fn anchor(heading: &str) -> String {
     let kept = heading.chars().filter_map(|c| match c {
         ' ' => Some('-'),
@@ -114,7 +114,7 @@ fn anchor(heading: &str) -> String {
     kept.collect()
 }
 
-/// Also in examples. What has a placeholder in it is no path.
+/// Returns the paths in a text, including those in examples. Words with placeholders are ignored.
 fn paths(text: &str) -> impl Iterator<Item = &str> {
     let words = text.split(|c: char| c.is_whitespace() || "`()|\"',;".contains(c));
     let words = words.map(|word| word.trim_end_matches(['.', ':']));
@@ -123,7 +123,7 @@ fn paths(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// The page and the number of each section that a text cites; several numbers may follow one name.
+/// Returns the page and number of each section that a text cites. Several numbers may follow one page name.
 fn citations(text: &str) -> Vec<(&str, u32)> {
     let mut found = Vec::new();
     for (at, _) in text.match_indices(".md §") {
@@ -137,7 +137,7 @@ fn citations(text: &str) -> Vec<(&str, u32)> {
             let digits = after
                 .find(|c: char| !c.is_ascii_digit())
                 .unwrap_or(after.len());
-            // Without a number there is no such section.
+            // A missing number becomes 0, which matches no section.
             found.push((name, after[..digits].parse().unwrap_or(0)));
             rest = &after[digits..];
             rest = [", ", " and "]
@@ -149,14 +149,14 @@ fn citations(text: &str) -> Vec<(&str, u32)> {
     found
 }
 
-/// A heading with that number, or a row of a table.
+/// Whether the text has a heading or a table row with this number.
 fn has_section(text: &str, number: u32) -> bool {
     let (heading, row) = (format!("{number}. "), format!("| {number} |"));
     headings(text).any(|name| name.starts_with(&heading))
         || text.lines().any(|line| line.starts_with(&row))
 }
 
-/// Rows of `| step | file | function |`.
+/// Returns the rows of `| step | file | function |` tables.
 fn steps(text: &str) -> impl Iterator<Item = [&str; 3]> {
     text.lines().filter_map(|line| {
         let cells: Vec<&str> = line.trim_matches('|').split(" | ").map(str::trim).collect();
@@ -171,7 +171,7 @@ fn steps(text: &str) -> impl Iterator<Item = [&str; 3]> {
 }
 
 #[test]
-fn the_readme_is_short_and_names_each_page() {
+fn readme_is_short_and_links_every_page() {
     let site = Site::of_the_repository();
     let readme = &site.page("README.md").expect("a README").text;
     let lines = readme.lines().count();
@@ -186,41 +186,44 @@ fn the_readme_is_short_and_names_each_page() {
 }
 
 #[test]
-fn pages_name_what_exists() {
+fn links_and_paths_in_pages_exist() {
     let site = Site::of_the_repository();
     let wrong = site.pages.iter().flat_map(|page| {
         let mut wrong = site.broken_links(page);
         wrong.extend(site.missing_paths(page));
         wrong
     });
-    assert_none("named by pages", &wrong.collect::<Vec<_>>());
+    assert_none("broken links and paths", &wrong.collect::<Vec<_>>());
 }
 
-/// Comments justify what the code does by sections of pages.
+/// Comments cite sections of the documentation to justify the code.
 #[test]
-fn sections_that_are_cited_exist() {
+fn cited_sections_exist() {
     let site = Site::of_the_repository();
     let mut sources = sources::all();
-    // Here are names that stand for any.
+    // These files contain placeholder citations.
     sources.retain(|source| !source.path.starts_with("tests/tests/tidy/"));
     let missing = sources
         .iter()
         .flat_map(|source| site.missing_sections(source));
     assert_none(
-        "cited sections that aren't there",
+        "cited sections that do not exist",
         &missing.collect::<Vec<_>>(),
     );
     let cited = sources.iter().map(|source| citations(&source.text).len());
-    assert!(cited.sum::<usize>() > 10, "hardly anything is cited");
+    assert!(cited.sum::<usize>() > 10, "too few citations were found");
 }
 
-/// The ways of requests in `docs/architecture.md`, and the tests in `docs/testing.md`.
+/// Checks the request paths in `docs/internals/architecture.md` and the tests in `docs/internals/testing.md`.
 #[test]
-fn steps_are_functions() {
+fn documented_functions_exist() {
     let site = Site::of_the_repository();
     let mut wrong = Vec::new();
-    for (path, least) in [("docs/architecture.md", 20), ("docs/testing.md", 12)] {
-        let steps: Vec<_> = steps(&site.page(path).expect("it is there").text).collect();
+    for (path, least) in [
+        ("docs/internals/architecture.md", 20),
+        ("docs/internals/testing.md", 12),
+    ] {
+        let steps: Vec<_> = steps(&site.page(path).expect("the page exists").text).collect();
         assert!(steps.len() > least, "{path} has only {} steps", steps.len());
         for [_, file, function] in steps {
             let text = std::fs::read_to_string(sources::root().join(file)).unwrap_or_default();
@@ -230,17 +233,20 @@ fn steps_are_functions() {
             }
         }
     }
-    assert_none("functions that aren't there", &wrong);
+    assert_none("functions that do not exist", &wrong);
 }
 
-/// The first line of a file names the idea that the page says it is the place of.
+/// Each file that the architecture page lists for a concept names that concept in its first line.
 #[test]
-fn known_ideas_are_where_the_page_says() {
+fn documented_concepts_are_in_their_listed_files() {
     let site = Site::of_the_repository();
-    let text = &site.page("docs/architecture.md").expect("it is there").text;
+    let text = &site
+        .page("docs/internals/architecture.md")
+        .expect("the page exists")
+        .text;
     let (_, table) = text
         .split_once("| idea | file |")
-        .expect("a table of ideas");
+        .expect("the page has the table of concepts");
     let rows = table.lines().skip(2).take_while(|row| row.starts_with('|'));
     let mut wrong = Vec::new();
     for row in rows {
@@ -253,12 +259,12 @@ fn known_ideas_are_where_the_page_says() {
             wrong.push(format!("{idea}: {}", cells[1]));
         }
     }
-    assert_none("ideas that aren't there", &wrong);
+    assert_none("concepts missing from the first line of their file", &wrong);
 }
 
-/// The files that a reader of a request's way has to open, at most.
+/// Limits the number of files that a reader must open to follow a request's path.
 #[test]
-fn ways_of_requests_are_short() {
+fn request_paths_span_few_files() {
     const FILES_MAX: [(&str, usize); 4] = [
         ("a PUT", 12),
         ("a watch event", 8),
@@ -266,33 +272,44 @@ fn ways_of_requests_are_short() {
         ("a lock", 8),
     ];
     let site = Site::of_the_repository();
-    let text = &site.page("docs/architecture.md").expect("it is there").text;
+    let text = &site
+        .page("docs/internals/architecture.md")
+        .expect("the page exists")
+        .text;
     for (what, files_max) in FILES_MAX {
         let heading = format!("## Life of {what}\n");
         let (_, section) = text.split_once(&heading).expect(what);
         let section = section.split("\n## ").next().unwrap_or_default();
         let files: BTreeSet<&str> = steps(section).map(|[_, file, _]| file).collect();
         assert!(!files.is_empty(), "{what} has no steps");
-        assert!(files.len() <= files_max, "{what} leads through {files:?}");
+        assert!(
+            files.len() <= files_max,
+            "{what} spans too many files: {files:?}"
+        );
     }
 }
 
 #[test]
-fn each_promise_has_a_test() {
+fn each_guarantee_has_a_test() {
     let site = Site::of_the_repository();
-    let text = |path| &site.page(path).expect("it is there").text;
-    let tested: Vec<&str> = steps(text("docs/testing.md")).map(|[it, ..]| it).collect();
-    let rows = text("docs/guarantees.md").lines();
+    let text = |path| &site.page(path).expect("the page exists").text;
+    let tested: Vec<&str> = steps(text("docs/internals/testing.md"))
+        .map(|[it, ..]| it)
+        .collect();
+    let rows = text("docs/use/guarantees.md").lines();
     let promises = rows.filter_map(|row| row.strip_prefix("| **")?.split("**").next());
     let promises: Vec<&str> = promises.collect();
     assert!(promises.len() > 10, "only {promises:?}");
     let untested = promises.iter().filter(|promise| !tested.contains(promise));
     let untested: Vec<String> = untested.map(|&promise| promise.to_owned()).collect();
-    assert_none("promises without a test in docs/testing.md", &untested);
+    assert_none(
+        "guarantees without a test in docs/internals/testing.md",
+        &untested,
+    );
 }
 
 #[test]
-fn metrics_of_the_pages_exist() {
+fn documented_metrics_exist() {
     let sources = sources::rust();
     let is_name = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
     let mut wrong = Vec::new();
@@ -300,13 +317,13 @@ fn metrics_of_the_pages_exist() {
         for word in page.text.split(|c: char| !is_name(c)) {
             let literal = format!("\"{word}\"");
             let known = || sources.iter().any(|source| source.text.contains(&literal));
-            // One word after the first is a crate, as in a filter of the log.
+            // A name with only one word after the prefix is a crate, as in a log filter.
             if word.starts_with("caucus_") && word.matches('_').count() > 1 && !known() {
                 wrong.push(format!("{}: {word}", page.path));
             }
         }
     }
-    assert_none("metrics that aren't there", &wrong);
+    assert_none("metrics that do not exist", &wrong);
 }
 
 #[test]
@@ -336,7 +353,7 @@ fn broken_links_paths_and_sections_are_found() {
     assert_eq!(site.broken_links(&wrong), broken);
     let missing = ["docs/b.md: tests/gone", "docs/b.md: shard/x"];
     assert_eq!(site.missing_paths(&wrong), missing);
-    // In two parts, so that this file cites nothing.
+    // The text is split so that this file contains no citation.
     let cites = ["(a.md ", "§1, §7 and §2), b.md ", "§1"].concat();
     let cites = page("x.rs", &cites);
     let missing = ["x.rs: a.md §2", "x.rs: b.md §1"];

@@ -52,7 +52,7 @@ pub(crate) struct Sandbox {
 #[derive(Debug)]
 pub(crate) struct Run {
     pub(crate) succeeded: bool,
-    /// Standard output, then standard error.
+    /// Standard output followed by standard error.
     pub(crate) output: String,
     /// The lines that the fakes appended to `$HOME/calls`.
     pub(crate) calls: Vec<String>,
@@ -60,9 +60,9 @@ pub(crate) struct Run {
 
 impl Sandbox {
     pub(crate) fn new() -> Sandbox {
-        // Not in the system's temporary directory, which may be mounted with `noexec`.
+        // Avoid the system's temporary directory, which may be mounted with `noexec`.
         let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"));
-        let home = home.expect("a temporary directory");
+        let home = home.expect("failed to create a temporary directory");
         let script = r#"cp -r --parents $2 "$1" && cd "$1" && mkdir bin packages units &&
             for name in $3; do ln -s "$(type -P "$name")" "bin/$name" || exit; done"#;
         prepare(script, home.path(), &[COPIED, UTILITIES]);
@@ -82,8 +82,8 @@ impl Sandbox {
         self.script(&format!("bin/{name}"), body);
     }
 
-    /// A child process writes the file. If this process did, a concurrent `fork` could inherit the open descriptor, and
-    /// executing the file would fail with `ETXTBSY`.
+    /// Writes an executable script through a child process. If this process wrote the file, a concurrent `fork` could
+    /// inherit the open descriptor, and executing the file would fail with `ETXTBSY`.
     pub(crate) fn script(&self, path: &str, body: &str) {
         let script = r#"mkdir -p "${1%/*}" && rm -f "$1" &&
             printf '#!/usr/bin/env bash\n%s\n' "$2" >"$1" && chmod +x "$1""#;
@@ -128,14 +128,14 @@ impl Run {
         self
     }
 
-    /// The recorded calls that contain `text`.
+    /// Returns the recorded calls that contain `text`.
     pub(crate) fn calls_with(&self, text: &str) -> Vec<&str> {
         let calls = self.calls.iter().map(String::as_str);
         calls.filter(|call| call.contains(text)).collect()
     }
 }
 
-/// Runs a script with the real `PATH`, at the top of the repository.
+/// Runs a script with the real `PATH` in the repository root.
 fn prepare(script: &str, path: &Path, arguments: &[&str]) {
     let done = Command::new("bash")
         .args(["-c", script, "prepare"])

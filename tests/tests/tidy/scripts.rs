@@ -1,4 +1,4 @@
-//! The CI gate and the set-up scripts, run against fake commands.
+//! The CI gate and the setup scripts, run against fake commands.
 
 use std::fs;
 
@@ -7,7 +7,8 @@ use caucus_tests::sources;
 use crate::assert_none;
 use crate::sandbox::{Run, Sandbox};
 
-/// The test binaries of the fake workspace, sorted. Two names only contain the name of a background target.
+/// The test binaries of the fake workspace, sorted. Two of the names contain the name of a background target as a
+/// substring.
 const BINARIES: [&str; 6] = [
     "caucus",
     "caucus_model",
@@ -17,7 +18,7 @@ const BINARIES: [&str; 6] = [
     "zookeeper",
 ];
 
-/// `cargo test`: selects binaries by `--bin` and `--test`, and starts them through the configured runner.
+/// A fake `cargo test` that selects binaries by `--bin` and `--test`, and starts them through the configured runner.
 const CARGO_TEST: &str = r#"
 [ "$1" != build ] || { mkdir -p "$CARGO_TARGET_DIR/release"; touch "$CARGO_TARGET_DIR/release/caucus"; }
 [ "$1" = test ] || exit 0
@@ -36,7 +37,7 @@ exit $status"#;
 
 const SKIP: &str = "echo 'SKIPPED, a test of the engine: no small disk' >&2";
 
-/// A machine on which the gate passes: every package is installed, and every test binary records its arguments.
+/// Returns a sandbox in which the gate passes: every package is installed, and every test binary records its arguments.
 fn ci_machine() -> Sandbox {
     let sandbox = Sandbox::new();
     sandbox.command("cargo", CARGO_TEST);
@@ -143,7 +144,7 @@ fn setup_leaves_an_existing_service_alone() {
 
 #[test]
 fn setup_installs_go_only_if_it_is_missing_or_too_old() {
-    /// Downloads a toolchain as a module: without execute bits.
+    /// A fake Go that downloads a toolchain as a module, so without execute bits.
     const DEBIAN_GO: &str = r#"
     case $* in
     'env GOVERSION') echo go1.9.7 ;;
@@ -184,7 +185,7 @@ fn shipped_builds_compile_rocksdb_with_hardware_crc32c() {
     build) [ -z "$ROCKSDB_LIB_DIR" ] || cat "$ROCKSDB_LIB_DIR/librocksdb.a" >>"$HOME/calls"
         echo "$CXXFLAGS_x86_64_unknown_linux_gnu" >>"$HOME/calls" ;;
     esac"#;
-    // An object file holds its compiler's arguments.
+    // The fake compiler writes its arguments to the object file.
     const COMPILER: &str = r#"
     case $1 in
     -dumpmachine) echo x86_64-linux-gnu ;;
@@ -202,7 +203,8 @@ fn shipped_builds_compile_rocksdb_with_hardware_crc32c() {
     sandbox.command("rustc", "");
     let write = |file: &str, text: &str| {
         fs::create_dir_all(sandbox.path("librocksdb-sys")).expect("the sandbox is writable");
-        fs::write(sandbox.path("librocksdb-sys").join(file), text).expect("a new file");
+        fs::write(sandbox.path("librocksdb-sys").join(file), text)
+            .expect("failed to write the file");
     };
     write("rocksdb_lib_sources.txt", "util/crc32c.cc\n");
 
@@ -213,7 +215,7 @@ fn shipped_builds_compile_rocksdb_with_hardware_crc32c() {
     let run = sandbox.run(BUILD).succeeds();
     assert_eq!(run.calls_with(FLAGS).len(), 2, "{run:#?}");
 
-    // The script refuses an unknown version, and the crate compiles RocksDB itself.
+    // The script rejects an unknown version, so the crate compiles RocksDB itself.
     write("Cargo.toml", "version = \"0.0.0\"\n");
     assert_eq!(sandbox.run(BUILD).succeeds().calls, [FLAGS]);
 }

@@ -17,7 +17,7 @@ const IGNORED: [&str; 3] = [
 /// Files whose functions report skips for tests elsewhere.
 const SHARED_PROBES: [&str; 1] = ["router/etcd/wire/src/real.rs"];
 
-/// Ignored tests and ignored documentation examples, each with the function that follows it.
+/// Returns the ignored tests and ignored documentation examples, each with the function that follows it.
 fn ignored(source: &Source) -> Vec<String> {
     let is_marker = |line: &str| {
         let mut words = line.split(|c: char| !c.is_alphanumeric() && c != '_');
@@ -51,7 +51,7 @@ fn reports_skip(text: &str, reporters: &[String]) -> bool {
     text.contains("say_skipped(") || text.contains("\"SKIPPED") || reporters.iter().any(calls)
 }
 
-/// The names of the functions that report a skip, directly or through one other function.
+/// Returns the names of the functions that report a skip, directly or through one other function.
 fn reporters(sources: &[&Source]) -> Vec<String> {
     let mut names = Vec::new();
     for _ in 0..2 {
@@ -66,7 +66,7 @@ fn reporters(sources: &[&Source]) -> Vec<String> {
     names
 }
 
-/// A test's top-level `if` and `let … else` statements that return, each with its text.
+/// Returns each test's top-level `if` and `let … else` statements that return early, with their text.
 fn early_returns(source: &Source) -> Vec<(String, String)> {
     let lines: Vec<&str> = source.text.lines().collect();
     let depth = |line: &str| line.len() - line.trim_start().len();
@@ -95,11 +95,15 @@ fn early_returns(source: &Source) -> Vec<(String, String)> {
     found
 }
 
-/// The early returns of `source` that neither report a skip nor call a function of the same test binary that does.
+/// Returns the early returns in `source` that neither report a skip nor call a function of the same test binary that
+/// does.
 fn silent_returns(source: &Source, all: &[Source]) -> Vec<String> {
     let mut found = early_returns(source);
     if !found.is_empty() {
-        let (folder, _) = source.path.rsplit_once('/').expect("a file of a crate");
+        let (folder, _) = source
+            .path
+            .rsplit_once('/')
+            .expect("the file is in a crate");
         let is_near = |other: &&Source| {
             let is_module = !folder.ends_with("/tests") && other.path.starts_with(folder);
             is_module || other.path == source.path || SHARED_PROBES.contains(&&other.path[..])
@@ -139,7 +143,7 @@ fn silent_returns_and_ignored_tests_are_found() {
     assert_eq!(ignored(&all[0]), silent[1..]);
 }
 
-/// The test runs itself again as a child process, which skips.
+/// The test reruns itself as a child process, which reports a skip.
 #[test]
 fn a_skip_fails_its_test_only_in_strict_mode() {
     const CHILD: &str = "CAUCUS_TEST_CHILD";

@@ -1,4 +1,4 @@
-//! What no client should send: the connection ends, and others don't notice.
+//! Malformed input closes its own connection and does not affect other clients.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -15,14 +15,14 @@ use crate::{SESSION_MS, address, run};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Sends bytes; all that comes back until the other end has had enough.
+/// Sends bytes and returns everything that the server sends until it closes the connection.
 fn told(address: &str, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(address).expect("a connection");
     stream
         .set_read_timeout(Some(PATIENCE))
-        .expect("it is allowed");
+        .expect("failed to set the read timeout");
     let mut answer = Vec::new();
-    // It may have gone before all was sent, or all was read.
+    // The server may close the connection before everything is sent or read.
     _ = stream.write_all(bytes);
     _ = stream.shutdown(std::net::Shutdown::Write);
     _ = stream.read_to_end(&mut answer);
@@ -50,7 +50,7 @@ fn asked(request: &Request) -> Vec<u8> {
 }
 
 #[test]
-fn nobody_is_harmed() {
+fn malformed_input_does_not_affect_other_clients() {
     let cluster = Cluster::start(Options::nodes(1));
     let here = address(&cluster, 1);
     parts!(
@@ -67,7 +67,7 @@ fn lengths(here: &str) {
         let mut bytes = length.to_be_bytes().to_vec();
         bytes.extend([0; 100]);
         assert_eq!(told(here, &bytes), b"", "{length}");
-        // With a session it is no other.
+        // The result is the same within a session.
         let after = [hello(), bytes].concat();
         assert_eq!(
             told(here, &after).len(),
@@ -83,7 +83,7 @@ fn operations(here: &str) {
         7.write(out);
         99.write(out);
     });
-    // Its number, no revision that matters, and "unimplemented".
+    // The reply header has the xid, an irrelevant zxid and the error code "unimplemented".
     let answer = told(here, &unknown);
     assert_eq!(answer[answer.len() - 16..][..4], [0, 0, 0, 7]);
     assert_eq!(answer[answer.len() - 4..], (-6_i32).to_be_bytes());
@@ -95,7 +95,7 @@ fn operations(here: &str) {
     assert_eq!(answer[answer.len() - 4..], (-8_i32).to_be_bytes());
 }
 
-/// Bytes of good requests are changed by chance.
+/// Sends valid requests with randomly corrupted bytes.
 fn damaged(here: &str) {
     let mut random = Random::new(7);
     let good = asked(&Request::GetData(Read {
@@ -114,16 +114,16 @@ fn damaged(here: &str) {
     assert_eq!(told(here, b"ruok"), b"imok");
 }
 
-/// A client that sends much more than waits at a time is answered all of it, in its order.
+/// A client that pipelines far more requests than the server keeps in flight receives every response, in order.
 fn many(here: &str) {
     run(async {
         let mut client = Client::open(here, SESSION_MS).await.expect("a session");
         for _ in 0..5_000 {
             client.ask(Request::GetChildren(read("/")));
         }
-        client.flush().await.expect("it is sent");
+        client.flush().await.expect("failed to send the requests");
         for _ in 0..5_000 {
-            let answer = client.answer().await.expect("an answer").answer;
+            let answer = client.answer().await.expect("the server responds").answer;
             assert_eq!(answer, Ok(Answer::Names(vec!["zookeeper".to_owned()])));
         }
     });

@@ -1,18 +1,22 @@
-//! What the tests of one client ask for.
+//! Request builders for the single-client tests.
 
 use caucus_zookeeper::client::Client;
 use caucus_zookeeper::{Acl, Answer, Code, Create, Read, Request, Versioned};
 
 pub(crate) async fn call(client: &mut Client, request: Request) -> Result<Answer, Code> {
-    client.call(request).await.expect("an answer").answer
+    client
+        .call(request)
+        .await
+        .expect("the server responds")
+        .answer
 }
 
-/// Of a node that everybody may do everything with.
+/// Returns a request that creates a znode with an open ACL.
 pub(crate) fn create(path: &str, flags: i32) -> Request {
     create_for(path, flags, ("world", "anyone"))
 }
 
-/// Of a node for one kind of clients; its data are its path.
+/// Returns a request that creates a znode with an ACL for one identity. The znode's data is its path.
 pub(crate) fn create_for(path: &str, flags: i32, (scheme, id): (&str, &str)) -> Request {
     Request::Create(Create {
         path: path.to_owned(),
@@ -26,13 +30,13 @@ pub(crate) fn create_for(path: &str, flags: i32, (scheme, id): (&str, &str)) -> 
     })
 }
 
-/// Of any version.
+/// Returns a request that deletes a znode regardless of its version.
 pub(crate) fn delete(path: &str) -> Request {
     let path = path.to_owned();
     Request::Delete(Versioned { path, version: -1 })
 }
 
-/// Without a watch.
+/// Returns a read without a watch.
 pub(crate) fn read(path: &str) -> Read {
     Read {
         path: path.to_owned(),

@@ -1,4 +1,4 @@
-//! Clients as their users have them, against three nodes: Curator's recipes, ZooKeeper's command line, kazoo.
+//! Unmodified clients against three nodes: Curator's recipes, ZooKeeper's CLI and kazoo.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Output, Stdio};
@@ -10,7 +10,7 @@ use crate::{address, real};
 const RECIPES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/java/Recipes.java");
 pub(crate) const PYTHON: &str = "/usr/bin/python3";
 
-/// What kazoo's users do.
+/// A script that uses kazoo as a typical application does.
 const PROGRAM: &str = r#"
 import sys, threading
 from kazoo.client import KazooClient
@@ -59,7 +59,7 @@ other.stop(); other.close()
 "#;
 
 #[test]
-fn programs_work_as_with_zookeeper() {
+fn curator_cli_and_kazoo_work() {
     let Some(jars) = real::jars() else { return };
     let cluster = Cluster::start(Options::nodes(3));
     let all = (1..=3).map(|node| address(&cluster, node));
@@ -92,7 +92,7 @@ fn command_line(jars: &str, all: &str) {
         let mut command = java(jars);
         command.args(["org.apache.zookeeper.ZooKeeperMain", "-server", all]);
         let done = command.args(words).stdin(Stdio::null()).output();
-        text(&done.expect("it starts"))
+        text(&done.expect("failed to start Java"))
     };
     assert!(run(&["create", "/cli", "hello"]).contains("Created /cli"));
     assert!(run(&["get", "-s", "/cli"]).contains("dataVersion = 0"));
@@ -106,27 +106,27 @@ fn command_line(jars: &str, all: &str) {
 fn kazoo(all: &str) {
     let has = Command::new(PYTHON).args(["-c", "import kazoo"]).output();
     if !has.is_ok_and(|done| done.status.success()) {
-        return say_skipped("there is no python3-kazoo");
+        return say_skipped("python3-kazoo is not installed");
     }
     let done = Command::new(PYTHON).args(["-c", PROGRAM, all]).output();
-    let done = done.expect("it starts");
+    let done = done.expect("failed to start Python");
     assert!(done.status.success(), "{}", text(&done));
 }
 
 fn recipes(jars: &str, all: &str) {
     let done = java(jars).args([RECIPES, all]).output();
-    let done = done.expect("it starts");
+    let done = done.expect("failed to start Java");
     assert!(done.status.success(), "{}", text(&done));
 }
 
-/// Each node is killed and started again under a client: that costs it connections, but not its session.
+/// Each node is killed and restarted while a client is connected. The client loses connections but keeps its session.
 fn survivor(mut cluster: Cluster, jars: &str, all: &str) {
     let mut command = java(jars);
     command.args([RECIPES, all, "survive"]);
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut client = command.spawn().expect("it starts");
-    let mut said = BufReader::new(client.stdout.take().expect("it is piped")).lines();
-    let begun = said.next().expect("a line").expect("it is text");
+    let mut client = command.spawn().expect("failed to start Java");
+    let mut said = BufReader::new(client.stdout.take().expect("stdout is piped")).lines();
+    let begun = said.next().expect("a line").expect("failed to read a line");
     assert_eq!(begun, "ready");
     for node in 1..=3 {
         cluster.kill(node);
@@ -135,7 +135,13 @@ fn survivor(mut cluster: Cluster, jars: &str, all: &str) {
     }
     drop(client.stdin.take());
     let said: Vec<String> = said.map_while(Result::ok).collect();
-    assert!(client.wait().expect("it ends").success(), "{said:?}");
+    assert!(
+        client
+            .wait()
+            .expect("failed to wait for the client")
+            .success(),
+        "{said:?}"
+    );
     assert!(
         said.iter().any(|line| line == "so: no session was lost"),
         "{said:?}"

@@ -109,7 +109,13 @@ impl Program {
     fn finish(mut self) {
         drop(self.child.stdin.take());
         let result = self.line();
-        assert!(self.child.wait().expect("an exit").success(), "{result}");
+        assert!(
+            self.child
+                .wait()
+                .expect("failed to wait for the program")
+                .success(),
+            "{result}"
+        );
     }
 }
 
@@ -130,7 +136,7 @@ fn all_clients_idle(cluster: &Cluster, jars: &str) {
         let urls: Vec<String> = cluster.endpoints().split(',').map(str::to_owned).collect();
         let sdk = caucus_sdk::Client::new(&urls).expect("addresses");
         let lock = sdk.lock("idle").ttl(TIMEOUT).acquire().await;
-        let lock = lock.expect("the lock");
+        let lock = lock.expect("failed to acquire the lock");
         let mut watch = etcd_watch(&urls[1], "/idle").await;
         let idle = async {
             tokio::join!(
@@ -141,9 +147,9 @@ fn all_clients_idle(cluster: &Cluster, jars: &str) {
         };
         tokio::select! {
             _ = idle => {}
-            () = lock.lost() => panic!("the lock is lost"),
+            () = lock.lost() => panic!("the lock was lost"),
         }
-        lock.release().await.expect("the lock was held");
+        lock.release().await.expect("failed to release the lock");
         sdk.put("/idle", &json!(1)).await.expect("a write");
         // This client does not reconnect, so the event arrives on the original stream.
         let response = watch.message().await.expect("the stream is intact");

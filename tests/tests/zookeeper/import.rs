@@ -1,4 +1,4 @@
-//! `caucus import zookeeper`: a living ensemble is copied, and what has changed since as well.
+//! `caucus import zookeeper`: a full copy of a running ensemble, followed by an incremental copy.
 
 use caucus_tests::process::run_at;
 use caucus_tests::{Cluster, Options};
@@ -19,7 +19,7 @@ fn set(path: &str) -> Request {
 }
 
 #[test]
-fn a_living_ensemble_moves_here() {
+fn running_ensemble_is_imported() {
     let Some(zookeeper) = real::Server::start() else {
         return;
     };
@@ -38,7 +38,7 @@ fn a_living_ensemble_moves_here() {
         let mut source = Client::open(&source, SESSION_MS).await.expect("a session");
         call(&mut source, show("ann:secret"))
             .await
-            .expect("it is shown");
+            .expect("authentication failed");
         let steps = [
             create("/a", 0),
             create("/a/n-", 2),
@@ -50,14 +50,14 @@ fn a_living_ensemble_moves_here() {
             create("/gone", 0),
         ];
         for step in steps {
-            call(&mut source, step).await.expect("it is done");
+            call(&mut source, step).await.expect("the request failed");
         }
         let first = copy();
         assert_eq!(first["complete"], true, "{first}");
-        assert_eq!(first["left_out"], 1, "the node of a session");
-        // Another start takes only what is new: these, and the two nodes whose children have changed.
+        assert_eq!(first["left_out"], 1, "the ephemeral znode is skipped");
+        // A second run copies only the changes: these znodes, and the two whose children have changed.
         for step in [set("/secret"), delete("/gone"), create("/a/n-", 2)] {
-            call(&mut source, step).await.expect("it is done");
+            call(&mut source, step).await.expect("the request failed");
         }
         let second = copy();
         assert_eq!(
@@ -67,7 +67,7 @@ fn a_living_ensemble_moves_here() {
         );
     });
     run(look(&address(&cluster, 2)));
-    // Whoever wants to begin again deletes all of it, and nobody a part.
+    // To start over, delete the whole tree. Deleting a part of it is rejected.
     let delete = |prefix: &str| {
         let txn = json!({ "then": [{ "delete": { "prefix": prefix } }] });
         cluster.client(1).post("/v1/txn", &txn)
@@ -92,7 +92,9 @@ async fn look(here: &str) {
     let client = &mut client;
     let hidden = call(client, Request::GetData(read("/secret"))).await;
     assert_eq!(hidden, Err(Code::NoAuth));
-    call(client, show("ann:secret")).await.expect("it is shown");
+    call(client, show("ann:secret"))
+        .await
+        .expect("authentication failed");
     let found = call(client, Request::GetData(read("/secret"))).await;
     let Ok(Answer::Data(Some(data), stat)) = found else {
         panic!("{found:?}");

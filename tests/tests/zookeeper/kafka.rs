@@ -1,4 +1,4 @@
-//! Kafka, which keeps in ZooKeeper what it knows of brokers, topics and leaders.
+//! Kafka, which stores its broker, topic and leader metadata in ZooKeeper.
 
 use std::process::{Command, Stdio};
 
@@ -10,19 +10,19 @@ use crate::{address, real};
 
 const WORK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/java/kafka/Work.java");
 
-/// Makes a topic, sends and reads messages.
+/// Creates a topic, then produces and consumes messages.
 fn works(jars: &str, broker: &str, topic: &str) {
     let mut command = Command::new("java");
     command.args(["-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", jars]);
     command.arg("-Dorg.slf4j.simpleLogger.defaultLogLevel=error");
     let done = command.args([WORK, broker, topic]).output();
-    let done = done.expect("it starts");
+    let done = done.expect("failed to start Java");
     let said = String::from_utf8_lossy(&done.stderr);
     assert!(done.status.success(), "{topic}: {said}");
 }
 
 #[test]
-fn kafka_works_and_survives_a_lost_node() {
+fn kafka_works_and_survives_node_failures() {
     let Some(jars) = real::jars_in("CAUCUS_TEST_KAFKA") else {
         return;
     };
@@ -38,7 +38,7 @@ fn kafka_works_and_survives_a_lost_node() {
         dir.path().join("logs").display()
     );
     let file = dir.path().join("server.properties");
-    std::fs::write(&file, settings).expect("it can be written");
+    std::fs::write(&file, settings).expect("failed to write the configuration file");
     let mut command = Command::new("setpriv");
     command
         .args([

@@ -1,4 +1,4 @@
-//! ZooKeeper's clients against Caucus: what the real server answers is what they hear here.
+//! ZooKeeper clients against Caucus, which must return the same responses as a real ZooKeeper server.
 
 mod bad_input;
 mod calls;
@@ -15,13 +15,13 @@ use std::time::Duration;
 
 use caucus_tests::{Cluster, Options};
 
-/// Longer than any pause of a busy machine.
+/// The session timeout. It exceeds any pause on a busy machine.
 const SESSION_MS: i32 = 40_000;
 
-/// Who may do everything: `super:secret`.
+/// The digest of the superuser `super:secret`.
 const SUPER: &str = "super:lK75jTNcA+U9vtVEw5vB51mj/w4=";
 
-/// Where a node's ZooKeeper port is: `caucus dev` puts it behind the one for other nodes.
+/// Returns a node's ZooKeeper address. `caucus dev` uses the port after the peer port.
 fn address(cluster: &Cluster, node: u32) -> String {
     caucus_tests::ports::zookeeper_address(&cluster.address(node)).to_string()
 }
@@ -30,12 +30,13 @@ fn run<T>(work: impl Future<Output = T>) -> T {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build().expect("a runtime");
     let work = async { tokio::time::timeout(Duration::from_secs(240), work).await };
-    runtime.block_on(work).expect("it ends in time")
+    runtime.block_on(work).expect("the test timed out")
 }
 
-/// The same generated requests of two sessions: every answer is compared, and every event, with its place among the answers.
+/// Runs the same generated requests on two sessions against both servers. Compares every response and every event,
+/// including the event's order relative to the responses.
 #[test]
-fn no_answer_differs_from_zookeepers() {
+fn responses_match_zookeeper() {
     let Some(zookeeper) = real::Server::start() else {
         return;
     };

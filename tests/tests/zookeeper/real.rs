@@ -1,4 +1,4 @@
-//! The real ZooKeeper, alone on a port of its own.
+//! A real standalone ZooKeeper server on its own port.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -14,22 +14,23 @@ use tempfile::TempDir;
 use crate::SUPER;
 
 const LIMIT: Duration = Duration::from_secs(120);
-/// The jars of ZooKeeper and Curator, as `java -cp` wants them; none, and a word about it, where they aren't.
+/// Returns the class path of ZooKeeper and Curator. Reports a skip and returns `None` if the jars are missing.
 pub(super) fn jars() -> Option<String> {
     jars_in("CAUCUS_TEST_ZOOKEEPER")
 }
 
-/// `deploy/local/test` fetches jars, and says in variables where they are.
+/// Returns the class path of the jars in the folder that `variable` names. `deploy/local/test` fetches the jars and
+/// sets the variable.
 pub(super) fn jars_in(variable: &str) -> Option<String> {
     let folder = std::env::var_os(variable).map(PathBuf::from);
     let folder = folder.filter(|folder| folder.join("done").exists());
     if folder.is_none() {
-        say_skipped("there are no programs in Java: `deploy/local/test` fetches them");
+        say_skipped("the Java test programs are missing; run `deploy/local/test` to fetch them");
     }
     folder.map(|folder| folder.join("*").display().to_string())
 }
 
-/// A server.
+/// A running ZooKeeper server.
 pub(super) struct Server {
     port: u16,
     _process: Process,
@@ -40,7 +41,7 @@ pub(super) struct Server {
 impl Server {
     pub(super) fn start() -> Option<Server> {
         let jars = jars()?;
-        let dir = tempfile::tempdir().expect("a temporary directory");
+        let dir = tempfile::tempdir().expect("failed to create a temporary directory");
         let port = ports::free_base(1);
         let file = dir.path().join("zoo.cfg");
         let configuration = format!(
@@ -48,7 +49,7 @@ impl Server {
              dataDir={}\nclientPort={port}\n",
             dir.path().join("data").display()
         );
-        std::fs::write(&file, configuration).expect("it can be written");
+        std::fs::write(&file, configuration).expect("failed to write the configuration file");
         let mut command = Command::new("setpriv");
         command
             .args([
@@ -86,7 +87,7 @@ impl Server {
     fn serves(&self) -> bool {
         let mut answer = String::new();
         let asked = TcpStream::connect(self.address()).and_then(|mut stream| {
-            // Who comes while it starts is never answered.
+            // A connection that arrives during startup never gets a response.
             stream.set_read_timeout(Some(Duration::from_secs(1)))?;
             stream.write_all(b"ruok")?;
             stream.read_to_string(&mut answer)

@@ -1,4 +1,4 @@
-//! Where rights are checked, a client signs in with `addauth`, and has the rights of its roles.
+//! With authentication enabled, a client authenticates with `addauth` and has the permissions of its roles.
 
 use caucus_tests::process::run_at;
 use caucus_tests::{Cluster, Options};
@@ -10,7 +10,7 @@ use crate::script::show;
 use crate::{SESSION_MS, address, run};
 
 #[test]
-fn a_client_has_the_rights_of_its_user() {
+fn client_has_the_permissions_of_its_user() {
     let cluster = Cluster::start(Options::nodes(1));
     let endpoints = cluster.endpoints();
     for words in [

@@ -1,4 +1,5 @@
-//! A tree in a backup: it comes back with its versions and numbers, and without the nodes of sessions that are gone.
+//! A znode tree is restored from a backup with its versions and sequence numbers, and without the ephemeral znodes of
+//! ended sessions.
 
 use caucus_tests::process::run_at;
 use caucus_tests::{Cluster, Options};
@@ -36,7 +37,7 @@ async fn look(address: &str) {
     assert_eq!(names, Ok(Answer::Names(vec!["s-0000000000".to_owned()])));
     let next = call(&mut client, create("/a/s-", 2)).await;
     assert_eq!(next, Ok(Answer::Path("/a/s-0000000002".to_owned())));
-    // All that there is can be deleted again: each node knows its children.
+    // Every znode can be deleted again, so each parent's child list is correct.
     for path in ["/a/s-0000000000", "/a/s-0000000002", "/a"] {
         assert_eq!(
             call(&mut client, delete(path)).await,
@@ -51,7 +52,7 @@ async fn look(address: &str) {
 }
 
 #[test]
-fn a_tree_comes_back_from_a_backup() {
+fn tree_is_restored_from_a_backup() {
     let folder = tempfile::tempdir().expect("a folder");
     let folder = folder.path().join("backups").display().to_string();
     let cluster = Cluster::start(Options::nodes(3));
@@ -63,7 +64,7 @@ fn a_tree_comes_back_from_a_backup() {
         let mut client = Client::open(&first, SESSION_MS).await.expect("a session");
         assert!(call(&mut client, delete("/b")).await.is_ok());
     });
-    // One of what has changed.
+    // This backup is incremental.
     run_at(&endpoints, &format!("backup create {folder}")[..]).succeeds();
     drop(cluster);
     let cluster = Cluster::start(Options::nodes(1));
@@ -72,7 +73,7 @@ fn a_tree_comes_back_from_a_backup() {
     run(look(&address(&cluster, 1)));
 }
 
-/// The backup has `/b` until its last change, and the cluster does not have it.
+/// The backup contains `/b` up to its last change, and the cluster does not contain it.
 fn refuses_parts_of_a_tree(cluster: &Cluster, folder: &str) {
     let backups = caucus_tests::process::run(&format!("backup list {folder} -o json")).json();
     let first = backups[0]["backup"].as_str().expect("a name");
@@ -89,7 +90,7 @@ fn refuses_parts_of_a_tree(cluster: &Cluster, folder: &str) {
     ] {
         restore(options).fails(2, &["as a whole", "--prefix /@zk/main/"]);
     }
-    // The nodes refuse it too, for the command line of an earlier release.
+    // The nodes reject it too, which covers the CLI of an earlier release.
     let begin = serde_json::json!({ "above": 0, "prefix": "/@zk/main/b" });
     let begun = cluster.client(1).post("/v1/restore/begin", &begin);
     assert_eq!(begun.problem_code(), "invalid_request");

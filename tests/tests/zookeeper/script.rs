@@ -1,4 +1,4 @@
-//! Generated requests of two sessions, and what came of them in words that are the same for every server.
+//! Generates requests for two sessions and describes the results in a server-independent form.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -40,7 +40,7 @@ const ODD: [&str; 10] = [
     "/zookeeper/quota",
 ];
 
-/// What was asked, and what was said.
+/// A request and a description of its response.
 pub(super) struct Line {
     asked: String,
     told: String,
@@ -48,12 +48,12 @@ pub(super) struct Line {
 
 struct Script {
     random: Random,
-    /// The steps at which revisions came to be.
+    /// The step that created each zxid.
     steps: HashMap<i64, usize>,
     sessions: [i64; 2],
 }
 
-/// Runs a script with a session at each of two addresses.
+/// Runs a script with one session on each of two addresses.
 pub(super) async fn run(addresses: [String; 2], seed: u64) -> Vec<Line> {
     let [first, second] = &addresses;
     let mut clients = [
@@ -76,7 +76,7 @@ pub(super) async fn run(addresses: [String; 2], seed: u64) -> Vec<Line> {
             script.steps.entry(reply.zxid).or_insert(step);
         }
         let mut told = script.words(&reply);
-        // Whatever has happened is told to both before this is answered.
+        // Both sessions receive all pending events before the response to this sync.
         for (number, client) in clients.iter_mut().enumerate() {
             let early = client.told();
             let sync = Request::Sync(Path {
@@ -102,11 +102,11 @@ pub(super) async fn run(addresses: [String; 2], seed: u64) -> Vec<Line> {
 async fn call(client: &mut Client, request: Request) -> Reply {
     let asked = format!("{request:?}");
     let answer = tokio::time::timeout(PATIENCE, client.call(request)).await;
-    let answer = answer.unwrap_or_else(|_| panic!("no answer to {asked}"));
+    let answer = answer.unwrap_or_else(|_| panic!("no response to {asked}"));
     answer.unwrap_or_else(|error| panic!("{asked}: {error}"))
 }
 
-/// The first difference of a script.
+/// Returns the first difference between two runs of a script.
 pub(super) fn difference(seed: u64, theirs: &[Line], ours: &[Line]) -> Option<String> {
     let both = theirs.iter().zip(ours);
     let (theirs, ours) = both
@@ -125,7 +125,7 @@ fn is_done(reply: &Reply) -> bool {
     }
 }
 
-/// In words; what a `multi` has done at once has no order.
+/// Describes events. The events of a `multi` have no defined order, so they are sorted.
 fn events(mut events: Vec<WatcherEvent>, request: &Request) -> String {
     if matches!(request, Request::Multi(_)) {
         events.sort_by(|one, other| (&one.path, one.kind).cmp(&(&other.path, other.kind)));
@@ -150,7 +150,7 @@ fn is_write(request: &Request) -> bool {
     )
 }
 
-/// Shows a user name and a password.
+/// Returns a request that authenticates with a user name and password.
 pub(super) fn show(proof: &'static str) -> Request {
     Request::Auth(Auth {
         kind: 0,
@@ -159,7 +159,7 @@ pub(super) fn show(proof: &'static str) -> Request {
     })
 }
 
-/// Removes all but what every tree has.
+/// Deletes all znodes except the built-in ones.
 async fn clear(address: &str) {
     let mut client = Client::open(address, SESSION_MS).await.expect("a session");
     let client = &mut client;
@@ -283,7 +283,7 @@ impl Script {
         };
         match self.random.below(40) {
             0..=15 => match self.write() {
-                // It is a step, and no request.
+                // A check is valid only inside a `multi`.
                 Request::Check(asked) => Request::Multi(vec![Request::Check(asked)]),
                 write => write,
             },
@@ -337,7 +337,7 @@ impl Script {
         }
     }
 
-    /// Revisions are told by the steps at which they came to be, and times not at all.
+    /// Describes a reply. Each zxid is replaced by the step that created it, and timestamps are omitted.
     fn words(&self, reply: &Reply) -> String {
         match &reply.answer {
             Ok(answer) => self.answer(answer),

@@ -14,7 +14,7 @@ async fn foreign_files_are_ignored() {
     let (folder, place) = temporary();
     let at = |name: &str| folder.path().join(name);
     let mut store = Store::default();
-    // A destination inside the destination, as the snapshots of a file server are.
+    // A nested destination, such as a file server's snapshot folder.
     let inner = Place::open(at(".snapshot").to_str().unwrap()).unwrap();
     advance(&inner, &mut store, &wish(false, None)).await;
     fs::create_dir_all(at("other/tool")).unwrap();
@@ -35,7 +35,7 @@ async fn foreign_files_are_ignored() {
 }
 
 #[tokio::test]
-async fn a_damaged_manifest_affects_only_its_own_chain() {
+async fn a_corrupt_manifest_affects_only_its_own_chain() {
     let (folder, place) = temporary();
     let damage = |backup: &Manifest| {
         fs::write(folder.path().join(&backup.id).join(manifest::FILE), "").unwrap();
@@ -82,7 +82,7 @@ async fn a_prefix_is_used_as_given_and_its_encoded_form_is_still_read() {
 }
 
 #[test]
-fn mistyped_addresses_are_refused() {
+fn mistyped_addresses_are_rejected() {
     let wrong =
         "s3:/b/x s3:b S3://b s3:// s3:///x gs:/b ftp://b ~ ~/x file://~/x s3://id:hid/den@b/x";
     for address in wrong.split(' ').chain([""]) {

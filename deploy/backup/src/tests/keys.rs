@@ -1,4 +1,4 @@
-//! Changes of the key, and the authentication of backups.
+//! Key rotation and the authentication of backups.
 
 use std::path::Path;
 
@@ -29,7 +29,7 @@ async fn a_changed_key_starts_a_full_backup() {
 }
 
 #[tokio::test]
-async fn a_key_refuses_unencrypted_backups_unless_they_are_allowed() {
+async fn unencrypted_backups_are_rejected_with_a_key_unless_allowed() {
     let (_folder, place) = temporary();
     let made = advance(&place, &mut Store::default(), &wish(false, None)).await;
     let mut keys = keyring(&[&key("a")]);
@@ -49,7 +49,7 @@ fn forge(folder: &Path, manifest: &Manifest, mac: Option<&str>) {
 }
 
 #[tokio::test]
-async fn a_modified_manifest_is_refused_with_and_without_its_mac() {
+async fn a_modified_manifest_is_rejected_with_and_without_its_mac() {
     let (folder, place) = temporary();
     let key = key("a");
     let mut made = advance(&place, &mut Store::default(), &wish(false, Some(&key))).await;
@@ -63,7 +63,7 @@ async fn a_modified_manifest_is_refused_with_and_without_its_mac() {
 }
 
 #[tokio::test]
-async fn an_encrypted_backup_from_before_macs_is_restored() {
+async fn an_encrypted_backup_without_a_mac_is_restored() {
     let (folder, place) = temporary();
     let (key, mut store) = (key("a"), Store::default());
     let mut made = advance(&place, &mut store, &wish(false, None)).await;

@@ -1,4 +1,4 @@
-//! The choice of a backup, and retention.
+//! Backup selection and retention.
 
 use super::*;
 
@@ -43,7 +43,7 @@ async fn clusters_never_hide_or_expire_each_other() {
     let expired = expired(inventory.backups(), u64::MAX);
     assert!(expired.contains(&&old), "{expired:?}");
     assert!(!expired.contains(&&last) && !expired.contains(&&other));
-    // Each cluster continues its own chain, although the other one made the last backup.
+    // Each cluster continues its own chain, although the other cluster created the last backup.
     lost.compacted = lost.revision();
     let next = advance(&place, &mut lost, &wish(false, None)).await;
     assert_eq!(next.after, Some(last.revision));

@@ -13,7 +13,7 @@ struct Slow(Mutex<Seen>);
 #[derive(Default)]
 struct Seen {
     writes: u64,
-    /// The writes that had begun when the first one ended.
+    /// The number of writes that had started when the first write completed.
     writes_beside_first: u64,
     in_flight: usize,
     in_flight_max: usize,
@@ -61,7 +61,7 @@ impl Target for Slow {
     }
 }
 
-/// Restores 100 changes of so many keys. Each change fills a request.
+/// Restores 100 changes spread over `keys` keys. Each change fills a request.
 async fn restore_slowly(keys: u64, lease: u64) -> Seen {
     let value = Bytes::from(vec![7; 256 << 10]);
     let change = |revision: u64| {
@@ -97,7 +97,7 @@ async fn a_slow_request_delays_only_its_own_keys() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leases_are_kept_alive_by_time_and_not_for_each_request() {
+async fn keepalives_follow_an_interval_instead_of_each_request() {
     let seen = restore_slowly(100, 9).await;
     assert_eq!((seen.writes, seen.in_flight_max), (100, 1));
     assert_eq!(seen.keep_alives, 5);

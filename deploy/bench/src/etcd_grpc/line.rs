@@ -1,7 +1,7 @@
-//! A connection that carries many gRPC calls: HTTP/2 with a length before each message.
+//! A minimal multiplexed gRPC connection: HTTP/2 with length-prefixed messages.
 //!
-//! A channel of `tonic` costs the load generator twice as much, and what it uses is missing to the
-//! servers on the same machine. So there is nothing between a call and the stream that carries it.
+//! A `tonic` channel costs the load generator twice the CPU time, which servers on the same machine then lack. Calls
+//! therefore use HTTP/2 streams directly.
 
 use std::future::poll_fn;
 use std::io;
@@ -21,13 +21,13 @@ use super::stream::{Incoming, Outgoing};
 use crate::dial::Dial;
 use crate::error::Failure;
 
-/// Larger than any answer: the server never waits for the client to make room.
+/// The flow-control window. It exceeds any response, so the server never waits for a window update.
 const WINDOW_BYTES: u32 = 64 << 20;
 const FRAME_BYTES_MAX: u32 = 256 << 10;
-/// Before a message: one byte says that it isn't compressed, four how long it is.
+/// The length of a message prefix: one byte for the compression flag and four for the length.
 pub(super) const PREFIX_BYTES: usize = 5;
 
-/// A handle of a connection; a clone is another one.
+/// A cloneable handle to a connection.
 #[derive(Clone)]
 pub(crate) struct Line {
     authority: String,
@@ -36,7 +36,7 @@ pub(crate) struct Line {
 }
 
 impl Line {
-    /// Opens a connection, which is served by a task of this thread until the last handle is gone.
+    /// Opens a connection. A task on this thread drives it until the last handle is dropped.
     pub(crate) async fn open(dial: &Dial) -> Result<Line, Failure> {
         let stream = dial.connect().await?;
         let mut builder = Builder::new();
@@ -48,7 +48,7 @@ impl Line {
         let opened = builder.handshake(Gathering(stream)).await;
         let (sender, connection) = opened.map_err(|error| broken(&error))?;
         tokio::task::spawn_local(async move {
-            // Whoever has a call under way gets the same error.
+            // Calls in flight receive the same error.
             let _ = connection.await;
         });
         Ok(Line {
@@ -58,7 +58,7 @@ impl Line {
         })
     }
 
-    /// The head of a request to a method.
+    /// Builds the request headers for a method.
     pub(crate) fn head(&self, path: &str) -> Result<Request<()>, Failure> {
         let uri = Uri::builder()
             .scheme("http")
@@ -78,7 +78,7 @@ impl Line {
         Ok(head)
     }
 
-    /// Begins a streaming call with its first request.
+    /// Starts a streaming call with its first request.
     pub(crate) async fn stream(
         &mut self,
         head: Request<()>,
@@ -94,14 +94,14 @@ impl Line {
         if response.status() != StatusCode::OK {
             return Err(Failure::Refused(response.status().to_string()));
         }
-        // A call that fails at once has its status in the head.
+        // A call that fails immediately has its status in the headers.
         if response.headers().contains_key("grpc-status") {
             succeeded(response.headers())?;
         }
         Ok((requests, Incoming::new(response.into_body())))
     }
 
-    /// Makes a call and waits for the whole of its answer.
+    /// Makes a unary call and waits for the complete response.
     pub(crate) async fn call<Q, A>(&mut self, head: &Request<()>, message: &Q) -> Result<A, Failure>
     where
         Q: Message,
@@ -120,10 +120,10 @@ impl Line {
         let (head, mut body) = answer.into_parts();
         let message = collect(&mut body).await?;
         let trailers = body.trailers().await.map_err(|error| broken(&error))?;
-        // Without a message everything is in the head.
+        // A trailers-only response has its status in the headers.
         succeeded(trailers.as_ref().unwrap_or(&head.headers))?;
         if message.len() < PREFIX_BYTES {
-            return Err(Failure::Refused("no message".to_owned()));
+            return Err(Failure::Refused("the response has no message".to_owned()));
         }
         let message = A::decode(message.slice(PREFIX_BYTES..));
         message.map_err(|error| Failure::Refused(error.to_string()))
@@ -137,11 +137,11 @@ pub(super) fn framed(message: &impl Message) -> Bytes {
     framed.put_u32(u32::try_from(length).expect("requests are small"));
     message
         .encode(&mut framed)
-        .expect("there is room for the message");
+        .expect("the buffer has room for the message");
     framed.freeze()
 }
 
-/// The whole body, without a copy if it came in one piece.
+/// Collects the whole body, without a copy if it arrives in one chunk.
 async fn collect(body: &mut RecvStream) -> Result<Bytes, Failure> {
     let mut whole = Bytes::new();
     let mut pieces = BytesMut::new();
@@ -165,7 +165,7 @@ async fn collect(body: &mut RecvStream) -> Result<Bytes, Failure> {
     }
 }
 
-/// The length that a message begins with, and its own.
+/// Returns the length of a message including its prefix, or 0 if the prefix is incomplete.
 pub(super) fn length_of(mut begin: &[u8]) -> usize {
     if begin.len() < PREFIX_BYTES {
         return 0;
@@ -186,7 +186,9 @@ pub(super) fn succeeded(headers: &HeaderMap) -> Result<(), Failure> {
             text("grpc-status"),
             text("grpc-message")
         ))),
-        None => Err(Failure::Refused("no status".to_owned())),
+        None => Err(Failure::Refused(
+            "the response has no gRPC status".to_owned(),
+        )),
     }
 }
 
@@ -194,8 +196,8 @@ pub(super) fn broken(error: &h2::Error) -> Failure {
     Failure::Broken(error.to_string())
 }
 
-/// A socket that says it can't write from several buffers at once. `h2` then copies small messages
-/// into its own, and sends many calls with one system call instead of each with one.
+/// A socket wrapper that reports no support for vectored writes. `h2` then copies small messages into its own buffer
+/// and sends many calls in one system call.
 struct Gathering(Stream);
 
 impl AsyncRead for Gathering {
@@ -231,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_has_its_length_before_it() {
+    fn messages_are_length_prefixed() {
         let message = caucus_etcd::etcdserverpb::PutRequest {
             key: Bytes::from_static(b"k"),
             value: Bytes::from_static(b"v"),

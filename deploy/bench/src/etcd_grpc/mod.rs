@@ -1,4 +1,4 @@
-//! etcd's own protocol, gRPC: the same program and messages for etcd and for Caucus, which speaks it too.
+//! The client for etcd's gRPC API. The same code and messages benchmark both etcd and Caucus.
 
 mod line;
 mod stream;
@@ -25,20 +25,20 @@ use super::keyspace::Pair;
 use super::target::Connection;
 use super::workload::Request;
 
-/// Longer than any run.
+/// The lease TTL, which exceeds the length of any run.
 const LEASE_TTL_S: i64 = 3600;
 
-/// A handle of a connection; clients share connections.
+/// A handle to a connection that several clients share.
 pub(super) struct EtcdGrpc {
     line: Line,
     heads: Rc<Heads>,
-    /// Of the client's locks; 0: not granted yet.
+    /// The lease for this client's locks; 0 until it is granted.
     lease: i64,
-    /// A failure has ended the connection: the next call opens another one.
+    /// Whether a failure has closed the connection, so that the next call must reconnect.
     is_broken: bool,
 }
 
-/// The heads of the requests to the methods that are called.
+/// The prebuilt request headers of each gRPC method.
 struct Heads {
     dial: Dial,
     put: http::Request<()>,
@@ -102,14 +102,14 @@ impl EtcdGrpc {
                 let answer: RangeResponse = line.call(&heads.range, &get(pair)).await?;
                 match answer.kvs.first() {
                     Some(found) if !found.value.is_empty() => Ok(()),
-                    Some(_) | None => Err(Failure::Refused(format!("no key {}", pair.key))),
+                    Some(_) | None => Err(Failure::Refused(format!("key {} not found", pair.key))),
                 }
             }
             Request::Txn(pairs) => {
                 let answer: TxnResponse = line.call(&heads.txn, &txn(pairs)).await?;
                 match answer.succeeded {
                     true => Ok(()),
-                    false => Err(Failure::Refused(format!("no key {}", pairs[0].key))),
+                    false => Err(Failure::Refused(format!("key {} not found", pairs[0].key))),
                 }
             }
             Request::List(listing) => {
@@ -118,11 +118,13 @@ impl EtcdGrpc {
                 let (got, expected) = (answer.kvs.len(), listing.keys);
                 match got == expected {
                     true => Ok(()),
-                    false => Err(Failure::Refused(format!("{got} keys, not {expected}"))),
+                    false => Err(Failure::Refused(format!(
+                        "received {got} keys, expected {expected}"
+                    ))),
                 }
             }
             Request::Lock(number) => self.lock(*number).await,
-            // Refused with the options: a transaction is one operation, and no batch.
+            // Option validation rejects these workloads. A transaction is one operation and cannot serve as a batch.
             Request::Batch(_) | Request::Publish(..) => {
                 Err(Failure::Refused("batches are for Caucus only".to_owned()))
             }
@@ -160,7 +162,7 @@ fn put(pair: &Pair<'_>) -> PutRequest {
     }
 }
 
-/// `serializable` stays false: linearizable is etcd's default.
+/// Builds a linearizable read, which is etcd's default: `serializable` stays false.
 fn get(pair: &Pair<'_>) -> RangeRequest {
     RangeRequest {
         key: bytes(pair.key),
@@ -168,7 +170,7 @@ fn get(pair: &Pair<'_>) -> RangeRequest {
     }
 }
 
-/// All keys that begin with the prefix, which ends with a slash.
+/// Builds a range request for all keys with a prefix, which must end with a slash.
 pub(super) fn prefix_range(prefix: &str) -> RangeRequest {
     let mut end = prefix.as_bytes().to_vec();
     if let Some(last) = end.last_mut() {
@@ -181,7 +183,7 @@ pub(super) fn prefix_range(prefix: &str) -> RangeRequest {
     }
 }
 
-/// If all keys exist, they are overwritten; otherwise they are read.
+/// Builds a transaction that overwrites the keys if all of them exist, and reads them otherwise.
 fn txn(pairs: &[Pair<'_>]) -> TxnRequest {
     let exists = |pair: &Pair<'_>| Compare {
         result: CompareResult::Greater.into(),
@@ -211,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_listing_ends_where_the_prefix_does() {
+    fn prefix_range_covers_exactly_the_prefix() {
         let asked = prefix_range("/bench/");
         assert_eq!(&asked.key[..], b"/bench/");
         assert_eq!(&asked.range_end[..], b"/bench0");

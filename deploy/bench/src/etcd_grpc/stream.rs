@@ -29,7 +29,7 @@ impl Incoming {
         Incoming { body, buffer }
     }
 
-    /// The next message. The end of the stream is a failure.
+    /// Returns the next message. The end of the stream is a failure.
     pub(crate) async fn next<A: Message + Default>(&mut self) -> Result<A, Failure> {
         while self.buffer.len() < length_of(&self.buffer).max(PREFIX_BYTES) {
             let Some(piece) = self.body.data().await else {

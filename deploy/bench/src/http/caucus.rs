@@ -1,4 +1,4 @@
-//! Caucus' own HTTP API.
+//! Caucus' native HTTP API.
 
 use std::io::Write;
 
@@ -10,7 +10,7 @@ use super::connection::Dialect;
 use crate::keyspace::Pair;
 use crate::workload::Request;
 
-/// Everything but the unreserved characters: the slashes of a key become `%2F`.
+/// Escapes all but the unreserved characters, so the slashes of a key become `%2F`.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
@@ -47,10 +47,12 @@ impl Dialect for Caucus {
                 let path = format!("/v1/topics/bench-{topic}/messages");
                 post(out, host, &path, &publish_body(pairs))
             }
-            // Refused with the options.
-            Request::Txn(_) | Request::List(_) => unreachable!("these are for gRPC only"),
+            // Option validation rejects these workloads.
+            Request::Txn(_) | Request::List(_) => {
+                unreachable!("transactions and listings require gRPC")
+            }
         };
-        written.expect("writing to memory doesn't fail");
+        written.expect("writing to memory cannot fail");
     }
 
     fn check(request: &Request<'_>, body: &[u8]) -> bool {
@@ -60,19 +62,19 @@ impl Dialect for Caucus {
             | Request::List(_)
             | Request::Lock(_)
             | Request::Publish(..) => true,
-            // The value is in the answer, whatever stands around it.
+            // The response must be long enough to contain the value.
             Request::Get(pair) => body.len() > pair.value.len(),
             Request::Batch(pairs) => all_done(body, pairs.len()),
         }
     }
 
-    /// A lock is given back with what was answered when it was taken.
+    /// Releases a lock, using the acquire response as the request body.
     fn follow_up(host: &str, request: &Request<'_>, body: &[u8], out: &mut Vec<u8>) {
         if let Request::Lock(number) = request {
             let path = format!("/v1/locks/bench-{number}/release");
             let body = String::from_utf8_lossy(body);
             let written = post(out, host, &path, &body);
-            written.expect("writing to memory doesn't fail");
+            written.expect("writing to memory cannot fail");
         }
     }
 }
@@ -98,8 +100,8 @@ fn publish_body(pairs: &[Pair<'_>]) -> String {
     body
 }
 
-/// Keys and values are letters, digits, slashes and the like: JSON needs no escapes for the values,
-/// and the key prefix of the options is written by `serde_json` to be sure.
+/// Builds the body of a batch. Values need no JSON escaping. Keys contain the user's prefix, so `serde_json` encodes
+/// them.
 fn batch_body(pairs: &[Pair<'_>]) -> String {
     let mut body = String::from(r#"{"operations":["#);
     for (number, pair) in pairs.iter().enumerate() {
@@ -126,7 +128,7 @@ struct BatchResult {
     error: Option<IgnoredAny>,
 }
 
-/// A batch is answered with 200 even if some of it failed.
+/// Whether every operation succeeded. A batch returns status 200 even if some of its operations failed.
 fn all_done(body: &[u8], expected: usize) -> bool {
     match serde_json::from_slice::<BatchAnswer>(body) {
         Ok(answer) => {
@@ -168,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_json_of_the_announced_length() {
+    fn batch_body_is_json_and_matches_content_length() {
         let pairs = vec![
             Pair {
                 key: "/a",
@@ -180,7 +182,9 @@ mod tests {
             },
         ];
         let text = encoded(&Request::Batch(pairs));
-        let (head, body) = text.split_once("\r\n\r\n").expect("a head and a body");
+        let (head, body) = text
+            .split_once("\r\n\r\n")
+            .expect("the request has headers and a body");
         assert!(
             head.ends_with(&format!("Content-Length: {}", body.len())),
             "{head}"
@@ -194,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_with_one_failure_has_failed() {
+    fn batch_with_one_failed_operation_fails() {
         let good = br#"{"results":[{"revision":1},{"revision":2}]}"#;
         let bad = br#"{"results":[{"revision":1},{"error":{"code":"locked"}}]}"#;
         assert!(all_done(good, 2));

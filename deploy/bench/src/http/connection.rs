@@ -13,30 +13,31 @@ use crate::error::Failure;
 use crate::target::Connection;
 use crate::workload::Request;
 
-/// More of a refusal than this says nothing new.
+/// The maximum number of bytes of an error response that a message includes.
 const SAMPLE_BYTES_MAX: usize = 300;
 
-/// Writes a system's requests and judges its answers.
+/// Encodes a system's requests and validates its responses.
 pub(crate) trait Dialect: 'static {
-    /// Appends the whole request, head and body.
+    /// Appends the complete request: headers and body.
     fn encode(host: &str, request: &Request<'_>, out: &mut Vec<u8>);
 
-    /// Whether the body of a 2xx answer says what was asked for.
+    /// Whether the body of a 2xx response is valid for the request.
     fn check(request: &Request<'_>, body: &[u8]) -> bool;
 
-    /// Appends what has to be sent after a good answer to finish what was asked for; nothing for most.
+    /// Appends the follow-up request that completes the operation after a successful response. Most operations have
+    /// none.
     fn follow_up(_host: &str, _request: &Request<'_>, _body: &[u8], _out: &mut Vec<u8>) {}
 }
 
-/// A connection of one client, reopened when it breaks.
+/// The connection of one client, which reconnects after a failure.
 pub(crate) struct HttpConnection<D> {
     dial: Dial,
-    /// The value of `Host`, and the header behind it that says who asks, if there is one.
+    /// The value of the `Host` header, followed by the `Authorization` header if there is one.
     host: String,
     stream: Option<Stream>,
     outgoing: Vec<u8>,
     incoming: Vec<u8>,
-    /// The next exchange is the first of its request.
+    /// Whether the next exchange is the first of its operation.
     is_first: bool,
     dialect: PhantomData<D>,
 }

@@ -23,12 +23,12 @@ impl Dialect for EtcdGateway {
                 let key = Base64Display::new(pair.key.as_bytes(), &STANDARD);
                 ("range", format!(r#"{{"key":"{key}"}}"#))
             }
-            // Refused with the options: the gateway has no batch whose parts stand on their own.
+            // Option validation rejects these workloads: the gateway has no batch of independent writes.
             Request::Batch(_) | Request::Publish(..) => {
                 unreachable!("batches are for Caucus only")
             }
             Request::Txn(_) | Request::List(_) | Request::Lock(_) => {
-                unreachable!("these are for gRPC only")
+                unreachable!("transactions, listings and locks require gRPC")
             }
         };
         write!(
@@ -37,7 +37,7 @@ impl Dialect for EtcdGateway {
              Content-Length: {}\r\n\r\n{body}",
             body.len(),
         )
-        .expect("writing to memory doesn't fail");
+        .expect("writing to memory cannot fail");
     }
 
     fn check(request: &Request<'_>, body: &[u8]) -> bool {
@@ -48,7 +48,7 @@ impl Dialect for EtcdGateway {
             | Request::Txn(_)
             | Request::List(_)
             | Request::Lock(_) => true,
-            // A missing key is answered with 200 and the header alone.
+            // A missing key returns status 200 with only the response header.
             Request::Get(pair) => body.len() > pair.value.len(),
         }
     }

@@ -1,7 +1,7 @@
-//! A lean HTTP/1.1 client: the same one for Caucus and for etcd's JSON gateway.
+//! A minimal HTTP/1.1 client for Caucus and for etcd's JSON gateway.
 //!
-//! It shares the cores with the servers under load, so it does what a benchmark needs and no more:
-//! keep-alive, one request in flight, one write and usually one read a request.
+//! The client shares the cores with the servers under load, so it implements only what a benchmark needs: keep-alive,
+//! one request in flight, and one write and usually one read per request.
 
 mod caucus;
 mod connection;

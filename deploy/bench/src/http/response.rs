@@ -1,42 +1,42 @@
-//! Reads HTTP/1.1 responses out of a buffer.
+//! Parses HTTP/1.1 responses from a buffer.
 //!
-//! The parser keeps no state: it is asked again, from the start of the response, when more bytes
-//! are there. Answers in a benchmark nearly always fit one read.
+//! The parser is stateless: it restarts at the beginning of the response when more bytes arrive. Responses in a
+//! benchmark almost always fit into one read.
 
 use std::borrow::Cow;
 use std::mem::MaybeUninit;
 
 use httparse::{EMPTY_HEADER, ParserConfig, Status};
 
-/// Longer heads are taken for nonsense.
+/// The maximum size of the response headers. Longer headers count as malformed.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 
 /// The maximum number of header fields, and of trailer fields.
 const HEADERS_MAX: usize = 64;
 
-/// The contents of the buffer.
+/// The result of parsing the buffer.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Parsed<'a> {
-    /// The response goes on.
+    /// The response is incomplete.
     Partial,
-    /// A whole response.
+    /// A complete response.
     Complete(Response<'a>),
 }
 
 /// One response.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Response<'a> {
-    /// Status code.
+    /// The status code.
     pub(super) status: u16,
-    /// Body without chunk frames.
+    /// The body, without chunk framing.
     pub(super) body: Cow<'a, [u8]>,
-    /// Bytes of the buffer that the response took.
+    /// The number of bytes that the response occupies in the buffer.
     pub(super) consumed: usize,
-    /// The server closes the connection behind it.
+    /// Whether the server closes the connection after this response.
     pub(super) closes: bool,
 }
 
-/// The bytes are no HTTP/1.1 response.
+/// The error for bytes that are not a valid HTTP/1.1 response.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Malformed(pub(super) &'static str);
 
@@ -52,7 +52,7 @@ impl From<httparse::Error> for Malformed {
     }
 }
 
-/// Reads the response at the start of the buffer.
+/// Parses the response at the start of the buffer.
 pub(super) fn parse(buffer: &[u8]) -> Result<Parsed<'_>, Malformed> {
     let mut headers = [const { MaybeUninit::uninit() }; HEADERS_MAX];
     let mut head = httparse::Response::new(&mut []);
@@ -60,7 +60,7 @@ pub(super) fn parse(buffer: &[u8]) -> Result<Parsed<'_>, Malformed> {
         ParserConfig::default().parse_response_with_uninit_headers(&mut head, buffer, &mut headers);
     let Status::Complete(head_bytes) = parsed? else {
         return match buffer.len() > HEAD_BYTES_MAX {
-            true => Err(Malformed("the head doesn't end")),
+            true => Err(Malformed("the response headers are too long")),
             false => Ok(Parsed::Partial),
         };
     };
@@ -105,7 +105,7 @@ fn parse_head(head: &httparse::Response<'_, '_>) -> Result<Head, Malformed> {
             framing = framing.or(Some(Framing::Length(length)));
         } else if name.eq_ignore_ascii_case(b"transfer-encoding") {
             match value.eq_ignore_ascii_case(b"chunked") {
-                // Overrides a length, as the standard has it.
+                // Chunked encoding overrides Content-Length, as the standard requires.
                 true => framing = Some(Framing::Chunked),
                 false => return Err(Malformed("unknown transfer-encoding")),
             }
@@ -116,7 +116,11 @@ fn parse_head(head: &httparse::Response<'_, '_>) -> Result<Head, Malformed> {
     let framing = match (status, framing) {
         (204 | 304, _) => Framing::Length(0),
         (_, Some(framing)) => framing,
-        (_, None) => return Err(Malformed("neither a length nor chunks")),
+        (_, None) => {
+            return Err(Malformed(
+                "the response has neither a content-length nor chunked encoding",
+            ));
+        }
     };
     Ok(Head {
         status,
@@ -125,7 +129,7 @@ fn parse_head(head: &httparse::Response<'_, '_>) -> Result<Head, Malformed> {
     })
 }
 
-/// The joined chunks and the bytes that they took with their frames; `None` if some are missing.
+/// Returns the joined chunks and their encoded length, or `None` if the body is incomplete.
 fn parse_chunks(buffer: &[u8]) -> Result<Option<(Vec<u8>, usize)>, Malformed> {
     let mut body = Vec::new();
     let mut position = 0;
@@ -149,7 +153,7 @@ fn parse_chunks(buffer: &[u8]) -> Result<Option<(Vec<u8>, usize)>, Malformed> {
             .map(|rest| (rest.len() >= 2, rest.starts_with(b"\r\n")))
         {
             Some((true, true)) => {}
-            Some((true, false)) => return Err(Malformed("a chunk longer than its size")),
+            Some((true, false)) => return Err(Malformed("a chunk exceeds its declared size")),
             Some((false, _)) | None => return Ok(None),
         }
         body.extend_from_slice(&buffer[start..end]);
@@ -157,7 +161,7 @@ fn parse_chunks(buffer: &[u8]) -> Result<Option<(Vec<u8>, usize)>, Malformed> {
     }
 }
 
-/// Bytes up to the empty line behind the last chunk.
+/// Returns the number of bytes after the last chunk, up to and including the empty line.
 fn parse_trailers(buffer: &[u8]) -> Result<Option<usize>, Malformed> {
     Ok(
         match httparse::parse_headers(buffer, &mut [EMPTY_HEADER; HEADERS_MAX])? {
@@ -168,7 +172,7 @@ fn parse_trailers(buffer: &[u8]) -> Result<Option<usize>, Malformed> {
 }
 
 fn parse_number(digits: &[u8]) -> Option<usize> {
-    // The standard library would take a sign.
+    // The standard library would accept a leading sign.
     let digits = std::str::from_utf8(digits)
         .ok()
         .filter(|digits| !digits.starts_with('+'))?;
@@ -188,12 +192,16 @@ mod tests {
         };
         assert_eq!(parse(bytes), Ok(Parsed::Complete(expected)));
         for end in 0..bytes.len() {
-            assert_eq!(parse(&bytes[..end]), Ok(Parsed::Partial), "cut at {end}");
+            assert_eq!(
+                parse(&bytes[..end]),
+                Ok(Parsed::Partial),
+                "truncated at {end}"
+            );
         }
     }
 
     #[test]
-    fn a_body_of_known_length() {
+    fn parses_a_body_with_content_length() {
         check(
             b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello",
             200,
@@ -209,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_in_chunks() {
+    fn parses_a_chunked_body() {
         let bytes = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: Chunked\r\n\r\n\
             5\r\nhello\r\nA;x=y\r\n, 16 bytes\r\n0\r\n\r\n";
         check(bytes, 200, b"hello, 16 bytes", false);
@@ -222,12 +230,12 @@ mod tests {
     }
 
     #[test]
-    fn no_body_behind_204() {
+    fn status_204_has_no_body() {
         check(b"HTTP/1.1 204 No Content\r\nX: y\r\n\r\n", 204, b"", false);
     }
 
     #[test]
-    fn bytes_behind_a_response_stay_in_the_buffer() {
+    fn bytes_after_a_response_stay_in_the_buffer() {
         let bytes = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nokHTTP/1.1 ";
         match parse(bytes) {
             Ok(Parsed::Complete(response)) => assert_eq!(response.consumed, bytes.len() - 9),
@@ -236,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn malformed_responses_are_rejected() {
         let cases: [&[u8]; 6] = [
             b"HTTP/1.0 200 OK\r\nContent-Length: 0\r\n\r\n",
             b"HTTP/1.1 2x0 OK\r\nContent-Length: 0\r\n\r\n",

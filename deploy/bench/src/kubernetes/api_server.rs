@@ -20,18 +20,18 @@ use crate::etcd_grpc::{Incoming, prefix_range};
 pub(super) const CONSISTENT_LISTS_PER_S: f64 = 5.0;
 /// Kubernetes fails a consistent list after this time.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(3);
-/// Twice the objective for the list of all pods, so that a near miss still has a figure.
+/// Twice the objective for listing all pods, so that a near miss is still measured.
 const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running API server.
 pub(super) struct ApiServer {
     pub(super) client: Client,
-    /// One for each kind, on a second connection.
+    /// One watch per kind, on a second connection.
     pub(super) watches: Vec<Watch>,
 }
 
 impl ApiServer {
-    /// Opens its watches, and returns their responses in the order of the kinds.
+    /// Opens the server's watches, and returns their response streams in the order of the kinds.
     pub(super) async fn watch_all(
         &mut self,
         args: &Args,
@@ -103,8 +103,8 @@ pub(super) async fn start(run: &Run, due: Instant) -> Result<(), Failure> {
     futures::future::join_all(kinds).await.into_iter().collect()
 }
 
-/// Lists on another thread and connection. A page of pods has 100 MB, and receiving it on the thread of the load would
-/// add to the latency of every other request.
+/// Lists on a separate thread and connection. A page of pods is 100 MB, and receiving it on the load thread would add
+/// to the latency of every other request.
 async fn list_on_own_thread(
     args: &Arc<Args>,
     endpoint: &str,

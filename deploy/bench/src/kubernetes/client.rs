@@ -19,9 +19,9 @@ use crate::dial::Dial;
 use crate::error::Failure;
 use crate::etcd_grpc::Line;
 
-/// The limit for one request that no objective measures.
+/// The timeout of a request that no objective measures.
 pub(super) const SETUP_TIMEOUT: Duration = Duration::from_secs(60);
-/// Kubernetes' default lifetime of an event.
+/// Kubernetes' default TTL of an event.
 const EVENT_TTL_S: i64 = 3600;
 
 /// Runs `work` until `limit` has passed since `from`.
@@ -38,7 +38,7 @@ pub(super) async fn within<T>(
 pub(super) enum Outcome {
     /// The write was applied at this revision.
     Applied(i64),
-    /// The key has this other `mod_revision`; 0 if it does not exist.
+    /// The key has this different `mod_revision`; 0 if it does not exist.
     Conflict(i64),
 }
 
@@ -64,7 +64,7 @@ impl Client {
         self.call("/etcdserverpb.KV/Range", request).await
     }
 
-    /// The current revision, from a linearizable read of one key.
+    /// Returns the current revision, from a linearizable read of one key.
     pub(super) async fn revision(&self, key: Bytes) -> Result<i64, Failure> {
         let request = RangeRequest {
             key,
@@ -99,7 +99,9 @@ impl Client {
         }
         let read = response.responses.pop().and_then(|read| read.response);
         let Some(OpResponse::ResponseRange(read)) = read else {
-            return Err(Failure::Refused("the response lacks the read".to_owned()));
+            return Err(Failure::Refused(
+                "the transaction response has no range result".to_owned(),
+            ));
         };
         let current = read.kvs.first().map_or(0, |found| found.mod_revision);
         Ok(Outcome::Conflict(current))
@@ -178,7 +180,7 @@ fn conditional(key: Bytes, result: CompareResult, revision: i64, change: OpReque
     }
 }
 
-/// A put of a new value of this length.
+/// Builds a put of a new value with this length.
 pub(super) fn put(key: &Bytes, bytes: usize, lease: i64) -> OpRequest {
     OpRequest::RequestPut(PutRequest {
         key: key.clone(),

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use serde::Serialize;
 
-/// Kinds of objects; each API server has one watch per kind.
+/// The number of object kinds. Each API server has one watch per kind.
 pub(super) const KINDS: usize = 60;
 /// The kinds below this index receive writes.
 pub(super) const BUSY_KINDS: usize = 4;
-/// Stored objects of each kind that receives no writes.
+/// The number of stored objects of each kind that receives no writes.
 pub(super) const QUIET_OBJECTS: usize = 10;
 
 pub(super) const HEARTBEAT_BYTES: usize = 800;
@@ -30,7 +30,7 @@ impl Kind {
     pub(super) const LEASES: Kind = Kind(2);
     pub(super) const EVENTS: Kind = Kind(3);
 
-    /// The common prefix of its keys, with a trailing slash.
+    /// Returns the common prefix of this kind's keys, with a trailing slash.
     pub(super) fn directory(self, prefix: &str) -> String {
         match ["pods", "minions", "leases", "events"].get(self.0) {
             Some(name) => format!("{prefix}/{name}/"),

@@ -6,42 +6,43 @@ use serde::Serialize;
 
 use crate::args::parse_duration;
 
-/// The size of the simulated cluster, and what it may do to the store.
+/// The options that size the simulated cluster and control its access to the store.
 #[derive(Debug, Clone, clap::Args)]
 #[group(id = "kubernetes")]
 pub(crate) struct Options {
-    /// Nodes of the simulated Kubernetes cluster; the kubernetes workload requires it.
+    /// The number of nodes in the simulated Kubernetes cluster. Required by the kubernetes workload.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=200_000))]
     pub(crate) nodes: Option<u32>,
 
-    /// Keys per page in the lists of the kubernetes and pods workloads.
+    /// The number of keys per page in the lists of the kubernetes and pods workloads.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) page_size: u32,
 
-    /// Time between compactions of the kubernetes workload.
+    /// The compaction interval of the kubernetes workload.
     #[arg(long, default_value = "5m", value_parser = parse_duration)]
     pub(crate) compact_interval: Duration,
 
-    /// Run the kubernetes workload although the store is not empty.
+    /// Run the kubernetes workload even if the store is not empty.
     ///
-    /// The workload overwrites and deletes keys below --key-prefix, and its compactions discard the history of all keys.
+    /// The workload overwrites and deletes keys below --key-prefix, and its compactions discard the history of all
+    /// keys.
     #[arg(long)]
     pub(crate) force: bool,
 
-    /// The operation of the pods workload, which requires it.
+    /// The operation to measure. Required by the pods workload.
     #[arg(long, value_enum)]
     pub(crate) operation: Option<Operation>,
 
-    /// Index of the first key that the operations fill and churn write; the last one is --keys minus 1.
+    /// The index of the first key that the operations fill and churn write; the last index is --keys minus 1.
     #[arg(long, default_value_t = 0)]
     pub(crate) first_key: usize,
 
-    /// Watches with previous values that receive the events of the operation update.
+    /// The number of watches, with previous values, that receive the events of the operation update.
     #[arg(long, default_value_t = 0)]
     pub(crate) watches: usize,
 }
 
-/// What the pods workload measures.
+/// The operation that the pods workload measures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Operation {
@@ -62,7 +63,7 @@ pub(crate) enum Operation {
 }
 
 impl Operation {
-    /// Whether it ends after the last key instead of after `--duration`.
+    /// Whether the operation ends after the last key instead of after `--duration`.
     pub(crate) fn is_finite(self) -> bool {
         matches!(self, Operation::Fill | Operation::Churn)
     }

@@ -29,8 +29,8 @@ use crate::etcd_grpc::prefix_range;
 use crate::report::{Latency, milliseconds};
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(600);
-/// The pause of a client after a failure, and between the starts of clients that list. Lists that start together could
-/// share their reads.
+/// A client's backoff after a failure, and the stagger between clients that list. Lists that start together could share
+/// their reads.
 const PAUSE: Duration = Duration::from_millis(100);
 const EVENTS_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -39,7 +39,7 @@ const EVENTS_POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub(crate) struct Report {
     workload: &'static str,
     operation: Operation,
-    /// From the end of the warm-up until the last response and the last event.
+    /// The time from the end of the warm-up until the last response and the last event.
     duration_s: f64,
     requests: u64,
     /// Keys that were written, returned or counted, including the warm-up and unfinished lists.
@@ -52,7 +52,7 @@ pub(crate) struct Report {
 
 impl Report {
     pub(crate) fn to_json(&self) -> String {
-        serde_json::to_string(self).expect("numbers and strings are JSON")
+        serde_json::to_string(self).expect("numbers and strings serialize to JSON")
     }
 
     pub(crate) fn to_table(&self) -> String {
@@ -72,7 +72,7 @@ struct Pods {
     operation: Operation,
     directory: String,
     clients: Vec<Client>,
-    /// All requests are recorded in its series `writes`.
+    /// The schedule, whose series `writes` records all requests.
     schedule: Schedule,
     /// The indexes that `fill` or `churn` has not started yet.
     remaining: RefCell<Range<usize>>,

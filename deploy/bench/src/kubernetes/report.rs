@@ -23,12 +23,12 @@ enum Verdict {
 struct Objective {
     name: &'static str,
     verdict: Verdict,
-    /// Without a limit, the objective only requires success.
+    /// The p99 latency limit. Without a limit, the objective only requires success.
     p99_limit_ms: Option<u64>,
     samples: u64,
     failures: u64,
     first_error: Option<String>,
-    /// Of the successful requests; absent if there are none.
+    /// The latency of the successful requests; absent if there are none.
     latency_us: Option<Latency>,
 }
 
@@ -94,10 +94,10 @@ pub(crate) struct Report {
     passed: bool,
     objectives: Vec<Objective>,
     pods_listed: Option<i64>,
-    /// How late the load generator sent its requests. The latencies include this delay.
+    /// The delay between the scheduled and the actual send times. The latencies include this delay.
     send_delay_us: Latency,
     load_cpu_s: f64,
-    /// Of the processes of `--pids`.
+    /// The CPU time of the processes in `--pids`.
     server_cpu_s: Option<f64>,
     server_rss_bytes_max: Option<u64>,
 }
@@ -141,7 +141,7 @@ impl Report {
     }
 
     pub(crate) fn to_json(&self) -> String {
-        serde_json::to_string(self).expect("numbers and strings are JSON")
+        serde_json::to_string(self).expect("numbers and strings serialize to JSON")
     }
 
     pub(crate) fn to_table(&self) -> String {

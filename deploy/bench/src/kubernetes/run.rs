@@ -56,7 +56,7 @@ fn compaction_key(args: &Args) -> Bytes {
 /// Runs the workload for a cluster of `nodes`.
 pub(crate) async fn drive(args: Arc<Args>, nodes: u32) -> Result<Report, Error> {
     let phases = async {
-        // A wrong process id fails before anything is written.
+        // An invalid process ID fails before anything is written.
         Reading::take(&args.pids)?;
         let model = Model::new(nodes);
         let servers = connect(&args, &model).await?;
@@ -94,7 +94,7 @@ async fn connect(args: &Args, model: &Model) -> Result<Vec<ApiServer>, Error> {
     Ok(servers)
 }
 
-/// Refuses a store with keys that the load would overwrite, or whose history its compactions would discard.
+/// Rejects a store with keys that the load would overwrite, or whose history its compactions would discard.
 async fn require_empty(args: &Args, client: &Client) -> Result<(), Error> {
     let prefix = format!("{}/", args.key_prefix);
     let all = RangeRequest {
@@ -229,7 +229,7 @@ async fn measure(run: &Rc<Run>) -> Result<(Duration, Reading), Error> {
     Ok((measured, after?.since(&before?)))
 }
 
-/// Compacts periodically, each time up to the revision of the time before. The first compaction is due
+/// Compacts periodically, each time up to the revision recorded in the previous round. The first compaction is due
 /// halfway through the window at the latest, so that every run has one.
 async fn compact(run: &Run, mut revision: i64) -> Result<(), Failure> {
     let (client, quarter) = (&run.servers[0].client, run.args.duration / 4);

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use crate::error::Failure;
 use crate::tally::Tally;
 
-/// Outstanding requests of one series. A request beyond this limit fails without being sent.
+/// The maximum number of outstanding requests in one series. A request beyond this limit fails without being sent.
 const IN_FLIGHT_MAX: usize = 16_384;
 
 /// The samples and failures of one measurement.
@@ -34,7 +34,7 @@ impl Series {
     }
 }
 
-/// The times of a run, and all that it measures.
+/// The timing of a run and all of its measurements.
 pub(super) struct Schedule {
     begin: Instant,
     pub(super) measured_from: Instant,
@@ -46,7 +46,7 @@ pub(super) struct Schedule {
     pub(super) pod_list: Series,
     pub(super) api_server_start: Series,
     pub(super) compactions: Series,
-    /// How late the load generator started its requests.
+    /// The delay between the scheduled and the actual start of each request.
     pub(super) send_delay: Series,
 }
 
@@ -84,7 +84,7 @@ impl Schedule {
         self.end.get().is_some()
     }
 
-    /// Waits until `due`; false if the load ends before it.
+    /// Waits until `due`. Returns `false` if the load ends first.
     pub(super) async fn reaches(&self, due: Instant) -> bool {
         self.ended.run_until_cancelled(sleep_until(due)).await;
         self.end.get().is_none_or(|end| due < end)
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_stalled_server_delays_no_request_and_counts_in_full() {
+    async fn stalled_server_does_not_delay_requests_and_counts_toward_latency() {
         let schedule = Rc::new(Schedule::begin(Duration::ZERO));
         let stall = Duration::from_millis(100);
         let load = schedule.pace(100.0, &schedule.writes, |_, due| {

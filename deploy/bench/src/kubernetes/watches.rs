@@ -22,7 +22,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// An event that has not arrived this long after its write was due is a failure.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// One watch on a stream of its own.
+/// One watch on a dedicated stream.
 pub(super) struct Watch {
     requests: RefCell<Outgoing>,
     /// The highest revision of an event or progress notification.
@@ -80,8 +80,8 @@ impl Watch {
         }
     }
 
-    /// Sends progress requests until the watch has reached `revision`. Like an API server, it sends none if the watch is
-    /// already there.
+    /// Sends progress requests until the watch has reached `revision`. Like an API server, it sends none if the watch
+    /// has already reached it.
     pub(super) async fn reach(&self, revision: i64) -> Result<(), Failure> {
         let progress = request(RequestUnion::ProgressRequest(WatchProgressRequest {}));
         let mut reached = self.reached.subscribe();

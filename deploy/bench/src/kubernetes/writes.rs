@@ -23,7 +23,7 @@ const EVENTS_PER_LEASE: usize = 1_000;
 #[derive(Default)]
 struct Object {
     generation: i64,
-    /// 0 if the object does not exist.
+    /// The revision of the last change; 0 if the object does not exist.
     mod_revision: i64,
 }
 
@@ -32,7 +32,7 @@ pub(super) struct Objects {
     pods: Vec<Mutex<Object>>,
     nodes: Vec<Mutex<Object>>,
     leases: Vec<Mutex<Object>>,
-    /// The current lease for events, and the number of events that it can still take.
+    /// The current lease for events, and the number of events that can still be attached to it.
     event_lease: Mutex<(i64, usize)>,
 }
 
@@ -85,7 +85,7 @@ impl Objects {
 pub(super) struct Write<'a> {
     pub(super) run: &'a Run,
     pub(super) kind: Kind,
-    /// Its position among the writes of its kind.
+    /// The index of this write among the writes of its kind.
     pub(super) number: usize,
     pub(super) due: Instant,
 }

@@ -1,4 +1,4 @@
-//! Many leases that are kept alive; then many that end at once, while others write.
+//! The leases scenario: many leases are kept alive, and then many expire at once under write load.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,15 +20,15 @@ use crate::driver::Outcome;
 use crate::error::Error;
 use crate::tally::Tally;
 
-/// Of those that are kept alive; each is, three times in it.
+/// The TTL of the leases that are kept alive. Each gets three keepalives per TTL.
 const TTL_S: u64 = 30;
-/// The leases that end at once.
+/// The number of leases that expire at once.
 const ENDING: usize = 10_000;
-/// Of those: long enough to grant all of them before the first ends.
+/// The TTL of the expiring leases, long enough to grant all of them before the first one expires.
 const ENDING_TTL_S: u64 = 15;
-/// Between two looks at how many are left: it is a load too.
+/// The interval for polling the number of remaining keys. Polling adds load too.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// Keepalives go out in portions so far apart.
+/// The interval between batches of keepalives.
 const TICK: Duration = Duration::from_millis(20);
 
 pub(super) async fn drive(args: &Args) -> Result<Outcome, Error> {
@@ -43,13 +43,13 @@ pub(super) async fn drive(args: &Args) -> Result<Outcome, Error> {
         lines.push(leases);
     }
     grant_all(&channels, args.clients, TTL_S, |at, id| {
-        // Its keeper goes on as long as it isn't told to end.
+        // The keepalive task runs until it is stopped.
         _ = lines[at % lines.len()].unbounded_send(id);
     })
     .await?;
     let memory = (super::resident(args)? - before) / args.clients as f64;
 
-    // Others write meanwhile: first beside the keepalives alone, then while many end.
+    // Writers run first with only the keepalives, and then during the mass expiry.
     let load = Load::begin(args);
     let mut writers = JoinSet::new();
     for (number, channel) in (0..args.writers).zip(channels.iter().cycle()) {
@@ -86,7 +86,7 @@ pub(super) async fn drive(args: &Args) -> Result<Outcome, Error> {
     })
 }
 
-/// Grants leases; tells each one's number and id.
+/// Grants leases, and passes the index and ID of each to the callback.
 async fn grant_all(
     channels: &[Channel],
     count: usize,
@@ -117,7 +117,7 @@ async fn grant_all(
     Ok(())
 }
 
-/// Keeps the leases alive that it is told of, each every third of its time, over one stream.
+/// Sends a keepalive for each received lease every third of its TTL, over one stream.
 async fn keep_alive(
     channel: Channel,
     mut told: mpsc::UnboundedReceiver<i64>,
@@ -157,11 +157,11 @@ async fn keep_alive(
         () = counting => {}
         () = sending => {}
     }
-    // A stream that has ended keeps nothing alive.
+    // A closed stream counts as a lost lease.
     lost.fetch_add(1, Ordering::Relaxed);
 }
 
-/// Overwrites keys, one after the other.
+/// Overwrites a key in a closed loop.
 async fn write(channel: Channel, number: usize, load: Arc<Load>) {
     let mut client = KvClient::new(channel);
     while !load.is_over() {
@@ -179,13 +179,13 @@ async fn write(channel: Channel, number: usize, load: Arc<Load>) {
 }
 
 struct Ending {
-    /// The time between the end of the last lease and that of the last key.
+    /// The time between the expiry of the last lease and the deletion of the last key.
     late_s: f64,
-    /// The writes meanwhile.
+    /// The writes during the expiry.
     tally: Tally,
 }
 
-/// Lets many leases with a key each end at about the same time.
+/// Makes many leases with one key each expire at about the same time.
 async fn end_at_once(args: &Args, channels: &[Channel]) -> Result<Ending, Error> {
     let mut leases = Vec::new();
     grant_all(channels, ENDING, ENDING_TTL_S, |_, id| leases.push(id)).await?;
@@ -197,7 +197,7 @@ async fn end_at_once(args: &Args, channels: &[Channel]) -> Result<Ending, Error>
         ..PutRequest::default()
     };
     super::put_all(channels, leases.iter().enumerate().map(put)).await?;
-    // The last one that was granted ends then.
+    // The expiry time of the last lease that was granted.
     let due = granted + Duration::from_secs(ENDING_TTL_S);
     tokio::time::sleep_until((due - Duration::from_secs(2)).into()).await;
     let load = Load::begin(&Args {
@@ -223,7 +223,7 @@ async fn end_at_once(args: &Args, channels: &[Channel]) -> Result<Ending, Error>
     })
 }
 
-/// The number of keys that are left, again and again.
+/// Polls the number of remaining keys.
 async fn count(channel: Channel, left: Arc<AtomicU64>) {
     let mut client = KvClient::new(channel);
     loop {

@@ -1,8 +1,8 @@
-//! Workloads that are more than a request each: many watchers, many that wait for one lock, many leases. All over
-//! etcd's gRPC, so that the same program loads etcd and Caucus.
+//! Scenario workloads: many watchers, many waiters for one lock, and many leases. All use etcd's gRPC API, so that the
+//! same code benchmarks etcd and Caucus.
 //!
-//! What a user of such numbers is after, beside throughput and latency, are *figures*: memory of one watcher, what
-//! was lost, how late leases end. They stand in the report under their names.
+//! In addition to throughput and latency, the scenarios report named *figures*, such as the memory per watcher, lost
+//! events and leases, and the delay of lease expiry.
 
 mod leases;
 mod waiters;
@@ -24,12 +24,12 @@ use super::error::Error;
 use super::process::Reading;
 use super::tally::Tally;
 
-/// Requests under way while a load is prepared.
+/// The maximum number of concurrent requests during preparation.
 const PREPARING: usize = 64;
-/// The time after the load in which its effects may still come.
+/// The maximum time to wait for the effects of the load after it has ended.
 const AFTERMATH: Duration = Duration::from_secs(60);
 
-/// Runs one of them.
+/// Runs the selected scenario.
 pub(super) async fn drive(args: &Args) -> Result<Outcome, Error> {
     match args.workload {
         Workload::Waiters => waiters::drive(args).await,
@@ -38,7 +38,7 @@ pub(super) async fn drive(args: &Args) -> Result<Outcome, Error> {
     }
 }
 
-/// The connections, spread over the servers.
+/// Opens the connections, distributed round-robin over the servers.
 async fn connect(args: &Args) -> Result<Vec<Channel>, Error> {
     let mut channels = Vec::new();
     for (_, endpoint) in (0..args.connections()).zip(args.endpoints.iter().cycle()) {
@@ -56,7 +56,7 @@ async fn connect(args: &Args) -> Result<Vec<Channel>, Error> {
     Ok(channels)
 }
 
-/// Something that was asked for while the load was prepared was refused.
+/// Converts the status of a failed preparation request into an error.
 fn unprepared(status: &tonic::Status) -> Error {
     Error::Prepare {
         endpoint: "a server".to_owned(),
@@ -64,7 +64,7 @@ fn unprepared(status: &tonic::Status) -> Error {
     }
 }
 
-/// Writes keys, many at a time.
+/// Writes keys concurrently.
 async fn put_all(
     channels: &[Channel],
     puts: impl Iterator<Item = PutRequest>,
@@ -78,7 +78,7 @@ async fn put_all(
     done.map(|_| ()).map_err(|status| unprepared(&status))
 }
 
-/// The times of measuring, the results, and whether it goes on: shared by the tasks of a load.
+/// The state that the tasks of a run share: the measured window, the results and the stop flag.
 struct Load {
     from: Instant,
     until: Instant,
@@ -87,7 +87,7 @@ struct Load {
 }
 
 impl Load {
-    /// Begins with the warm-up.
+    /// Starts the warm-up.
     fn begin(args: &Args) -> Arc<Load> {
         let from = Instant::now() + args.warmup;
         Arc::new(Load {
@@ -99,14 +99,14 @@ impl Load {
     }
 
     fn tally(&self) -> MutexGuard<'_, Tally> {
-        self.tally.lock().expect("no panic under this lock")
+        self.tally.lock().expect("the mutex is not poisoned")
     }
 
     fn is_over(&self) -> bool {
         self.over.load(Ordering::Relaxed)
     }
 
-    /// Counts what ends now, if that is measured.
+    /// Records an operation that completes now, if it is inside the measured window.
     fn succeeded(&self, began: Instant) {
         let now = Instant::now();
         if (self.from..self.until).contains(&now) {
@@ -119,7 +119,7 @@ impl Load {
         self.tally().record_failure(&status.to_string(), measured);
     }
 
-    /// Waits for the end of the measured window; what was used in it.
+    /// Waits for the end of the measured window, and returns the resources used in it.
     async fn measure(&self, args: &Args) -> Result<Reading, Error> {
         tokio::time::sleep_until(self.from.into()).await;
         let before = Reading::take(&args.pids)?;
@@ -129,13 +129,13 @@ impl Load {
         Ok(used)
     }
 
-    /// The results, once nobody adds to them.
+    /// Takes the results. Call this after all tasks have stopped recording.
     fn take(&self) -> Tally {
         std::mem::replace(&mut self.tally(), Tally::new())
     }
 }
 
-/// Waits until it is true; whether it became so in the time of the aftermath.
+/// Polls until the condition holds. Returns `false` on timeout.
 async fn settled(mut is_true: impl FnMut() -> bool) -> bool {
     let deadline = Instant::now() + AFTERMATH;
     while !is_true() {
@@ -147,14 +147,14 @@ async fn settled(mut is_true: impl FnMut() -> bool) -> bool {
     true
 }
 
-/// Resident memory of all servers together, in bytes.
+/// Returns the total resident memory of all servers, in bytes.
 fn resident(args: &Args) -> Result<f64, Error> {
     let reading = Reading::take(&args.pids)?;
     let servers = reading.servers.iter();
     Ok(servers.map(|server| server.rss_bytes as f64).sum())
 }
 
-/// Ends the tasks of a load.
+/// Stops the tasks of a run.
 async fn end(mut tasks: JoinSet<()>) {
     tasks.shutdown().await;
 }

@@ -1,4 +1,4 @@
-//! Many that wait for one lock: each takes it in its turn, gives it back at once and waits again.
+//! The waiters scenario: many clients contend for one lock. Each acquires it, releases it immediately and queues again.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -15,10 +15,10 @@ use crate::args::Args;
 use crate::driver::Outcome;
 use crate::error::Error;
 
-/// Longer than any run.
+/// The lease TTL, which exceeds the length of any run.
 const LEASE_TTL_S: i64 = 3600;
 
-/// An operation is a turn; its latency is how long a client has waited for it.
+/// Runs the scenario. Each acquisition is one operation, and its latency is the client's wait time.
 pub(super) async fn drive(args: &Args) -> Result<Outcome, Error> {
     let channels = connect(args).await?;
     let mut leases = Vec::new();

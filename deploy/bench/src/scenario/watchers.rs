@@ -1,4 +1,4 @@
-//! Many watchers, each of one key: of as many keys, or all of the same.
+//! The watchers scenario: many watchers of one key each, on distinct keys or on shared ones.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,10 +19,10 @@ use crate::driver::Outcome;
 use crate::error::Error;
 use crate::keyspace::Random;
 
-/// Events that may be under way for each writer and watcher of a key: what isn't delivered holds the writers up.
+/// The maximum number of undelivered events per writer and watcher of a key. A backlog throttles the writers.
 const UNDER_WAY: u64 = 2;
 
-/// The source of events.
+/// The counts of expected and received events.
 #[derive(Default)]
 struct Events {
     expected: AtomicU64,
@@ -99,7 +99,7 @@ pub(super) async fn drive(args: &Args) -> Result<Outcome, Error> {
     })
 }
 
-/// Opens watches on one stream, and waits until they are.
+/// Opens watches on one stream, and waits until all are created.
 async fn open<'k>(
     channel: &Channel,
     keys: impl Iterator<Item = &'k String>,
@@ -120,7 +120,7 @@ async fn open<'k>(
         let request = WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(create)),
         };
-        // The other end is held by the call.
+        // The call holds the receiver.
         _ = requests.unbounded_send(request);
         count += 1;
     }
@@ -133,7 +133,7 @@ async fn open<'k>(
             Some(_) => {}
             None => {
                 return Err(unprepared(&tonic::Status::cancelled(
-                    "the stream has ended",
+                    "the watch stream closed",
                 )));
             }
         }
@@ -141,7 +141,7 @@ async fn open<'k>(
     Ok((requests, stream))
 }
 
-/// Takes what a stream tells.
+/// Reads a stream's events and records their latency.
 async fn read(
     mut stream: Streaming<WatchResponse>,
     _open: mpsc::UnboundedSender<WatchRequest>,
@@ -187,7 +187,7 @@ struct Writer {
 }
 
 impl Writer {
-    /// Writes when it is, until the load is over.
+    /// Writes the current time as the value until the load ends.
     async fn run(mut self, writers: u64, value_size: usize) {
         let most = UNDER_WAY * writers * self.watchers_of_a_key;
         while !self.load.is_over() {
@@ -197,7 +197,7 @@ impl Writer {
             }
             let key = self.random.below(self.keys.len());
             let mut value = self.base.elapsed().as_micros().to_string();
-            // Never empty, and never shorter than its time.
+            // The value has at least one separator, and the timestamp is never truncated.
             value.push_str(&"-".repeat(value_size.saturating_sub(value.len()).max(1)));
             let put = PutRequest {
                 key: self.keys[key].clone().into(),

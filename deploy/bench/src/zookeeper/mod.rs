@@ -1,7 +1,7 @@
-//! ZooKeeper over its own protocol: a session, `create`, `getData`, `setData`.
+//! The client for ZooKeeper's native protocol: a session, `create`, `getData` and `setData`.
 //!
-//! Reads are what ZooKeeper gives by default: from the server that holds the session, perhaps
-//! stale. Sessions send no pings; under load they never are silent.
+//! Reads have ZooKeeper's default consistency: the session's server serves them, so they may be stale. Sessions send no
+//! pings, because they are never idle under load.
 
 mod session;
 

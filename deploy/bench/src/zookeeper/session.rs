@@ -12,30 +12,30 @@ use crate::keyspace::Pair;
 use crate::target::Connection;
 use crate::workload::Request;
 
-/// Longer than any pause between two phases.
+/// The session timeout, which exceeds any pause between two phases.
 const SESSION_TIMEOUT_MS: i32 = 30_000;
 
 /// The free space in the buffer before each read.
 const READ_BYTES_MIN: usize = 4096;
 
-/// All rights for everybody, as `OPEN_ACL_UNSAFE` has it.
+/// All permissions, as in `OPEN_ACL_UNSAFE`.
 const PERMISSIONS_ALL: i32 = 31;
 
-/// Overwrites whatever version is there.
+/// The version that matches any current version.
 const ANY_VERSION: i32 = -1;
 
 const PERSISTENT: i32 = 0;
-/// It goes with its session, and has a number after its name.
+/// A znode that is deleted with its session and has a sequence number appended to its name.
 const EPHEMERAL_SEQUENTIAL: i32 = 3;
 
-/// A session of one client, opened anew when its connection breaks.
+/// The session of one client. A new session is opened when the connection breaks.
 pub(crate) struct Session {
     address: String,
     stream: Option<TcpStream>,
     xid: i32,
     outgoing: Vec<u8>,
     incoming: BytesMut,
-    /// The node of its lock has been made.
+    /// Whether the parent znode of this client's lock has been created.
     has_directory: bool,
 }
 
@@ -61,18 +61,20 @@ impl Connection for Session {
         let (request, value_size) = match request {
             Request::Put(pair) => (set_data(pair.key, pair.value.as_bytes()), 0),
             Request::Get(pair) => (wire::Request::GetData(read(pair.key)), pair.value.len()),
-            // Refused with the options: `multi` is one operation, and no batch.
+            // Option validation rejects batches: `multi` is one operation and cannot serve as a batch.
             Request::Lock(number) => return self.lock(*number).await,
             Request::Batch(_) | Request::Publish(..) => {
                 return Err(Failure::Refused("batches are for Caucus only".to_owned()));
             }
             Request::Txn(_) | Request::List(_) => {
-                return Err(Failure::Refused("these are for gRPC only".to_owned()));
+                return Err(Failure::Refused(
+                    "transactions and listings require gRPC".to_owned(),
+                ));
             }
         };
         match self.call(&request).await?.succeeded()? {
             body if body.len() > value_size => Ok(()),
-            _ => Err(Failure::Refused("an empty node".to_owned())),
+            _ => Err(Failure::Refused("the znode is empty".to_owned())),
         }
     }
 
@@ -91,13 +93,13 @@ impl Connection for Session {
     }
 
     async fn close(&mut self) {
-        // The answers are in; what becomes of the session doesn't matter any more.
+        // All results are recorded, so a failure to close the session does not matter.
         let _ = self.call(&wire::Request::Close).await;
         self.stream = None;
     }
 }
 
-/// The parts of a reply that are read.
+/// The fields of a reply that the benchmark uses.
 struct Reply {
     error: i32,
     body: Bytes,
@@ -132,7 +134,8 @@ impl Session {
         Ok(self.call(&create(path, value, PERSISTENT)).await?.error)
     }
 
-    /// The recipe: a numbered node under the lock's; whoever has the lowest number holds it.
+    /// Acquires and releases a lock with ZooKeeper's recipe: each client creates a sequential znode under the lock's
+    /// znode, and the lowest number holds the lock.
     async fn lock(&mut self, number: usize) -> Result<(), Failure> {
         let directory = format!("/bench-lock-{number}");
         if !std::mem::replace(&mut self.has_directory, true) {
@@ -141,12 +144,13 @@ impl Session {
         }
         let request = create(&format!("{directory}/l-"), b"", EPHEMERAL_SEQUENTIAL);
         let body = self.call(&request).await?.succeeded()?;
-        let path = String::read(&mut Input::new(body)).map_err(|_| nonsense("no name"))?;
+        let path = String::read(&mut Input::new(body))
+            .map_err(|_| nonsense("the create reply has no path"))?;
         let request = wire::Request::GetChildren(read(&directory));
         let body = self.call(&request).await?.succeeded()?;
-        // Nobody else wants it: the only child is this client's.
+        // The lock is uncontended, so the only child must be this client's.
         if i32::read(&mut Input::new(body)) != Ok(1) {
-            return Err(nonsense("somebody else wants the lock"));
+            return Err(nonsense("another client contends for the lock"));
         }
         let request = wire::Request::Delete(wire::Versioned {
             path,
@@ -156,7 +160,7 @@ impl Session {
     }
 
     fn next_xid(&mut self) -> i32 {
-        // Negative ones have meanings of their own.
+        // Negative xids are reserved.
         self.xid = self.xid.checked_add(1).unwrap_or(1);
         self.xid
     }
@@ -181,11 +185,11 @@ impl Session {
         };
         stream.write_all(&self.outgoing).await?;
         let Some((header, body)) = split_reply(self.receive().await?) else {
-            return Err(Failure::Broken("a reply without a header".to_owned()));
+            return Err(Failure::Broken("the reply has no header".to_owned()));
         };
         if header.xid != xid {
             return Err(Failure::Broken(format!(
-                "asked {xid}, answered {}",
+                "sent xid {xid}, but the reply has xid {}",
                 header.xid
             )));
         }
@@ -219,7 +223,7 @@ impl Session {
     }
 }
 
-/// The first frame of a connection.
+/// Encodes the connect request, which is the first frame of a connection.
 fn greeting() -> Vec<u8> {
     let request = ConnectRequest {
         timeout_ms: SESSION_TIMEOUT_MS,
@@ -247,7 +251,7 @@ fn encode(out: &mut Vec<u8>, xid: i32, request: &wire::Request) {
 
 /// Splits the payload of a reply into its header and its body.
 fn split_reply(payload: Bytes) -> Option<(ReplyHeader, Bytes)> {
-    /// `xid`, `zxid` and `err`.
+    /// The size of the header: `xid`, `zxid` and `err`.
     const HEADER_BYTES: usize = 16;
     let header = ReplyHeader::read(&mut Input::new(payload.clone())).ok()?;
     Some((header, payload.slice(HEADER_BYTES..)))
@@ -299,7 +303,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_are_what_the_java_client_sends() {
+    fn requests_match_the_java_client() {
         let mut out = greeting();
         assert_eq!(out.len(), 49);
         assert_eq!(out[..4], [0, 0, 0, 45]);

@@ -34,13 +34,13 @@ impl Existing {
 fn split_folder(address: &str, folder: &Path) -> Result<(String, Option<String>), Fatal> {
     let refused = |why: &str| Fatal::setup(format!("{address}: {why}"));
     let path = folder.canonicalize().map_err(|error| match error.kind() {
-        std::io::ErrorKind::NotFound => refused("there is no such folder"),
+        std::io::ErrorKind::NotFound => refused("no such folder"),
         _ => refused(&error.to_string()),
     })?;
     if !path.is_dir() {
         return Err(refused(
-            "this is a file, not a folder: unpack an archive with `tar -xf FILE -C FOLDER` and give the folder; for a snapshot of \
-             etcd, use `caucus import etcd --snapshot`",
+            "this is a file, not a folder: unpack an archive with `tar -xf FILE -C FOLDER` and specify \
+             the folder; for an etcd snapshot, use `caucus import etcd --snapshot`",
         ));
     }
     let name = path.file_name().and_then(|name| name.to_str());

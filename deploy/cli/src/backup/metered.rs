@@ -12,10 +12,10 @@ use tokio::time::{Instant, sleep_until};
 /// The time between two progress lines. A shorter restore prints none.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A [`Target`] that counts the bytes written to another one.
+/// A [`Target`] that counts and throttles the bytes written to another target.
 pub(super) struct Metered<'a> {
     target: &'a dyn Target,
-    /// The bytes that the rehearsal has counted; `None` during the rehearsal.
+    /// The bytes that the dry run has counted; `None` during the dry run.
     total: Option<u64>,
     bytes_per_second: Option<NonZeroU64>,
     state: Mutex<State>,
@@ -49,12 +49,12 @@ impl<'a> Metered<'a> {
         }
     }
 
-    /// The bytes written so far.
+    /// Returns the number of bytes written so far.
     pub(super) fn bytes(&self) -> u64 {
         self.state().bytes
     }
 
-    /// Returns the start of a request if there is a rate limit. Unused time is not saved up.
+    /// Returns the start time of a request if there is a rate limit. Unused capacity does not accumulate.
     fn reserve(&self, bytes: u64, now: Instant) -> Option<Instant> {
         let seconds = bytes as f64 / self.bytes_per_second?.get() as f64;
         let mut state = self.state();
@@ -82,7 +82,7 @@ impl<'a> Metered<'a> {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic under this lock")
+        self.state.lock().expect("the mutex is not poisoned")
     }
 }
 

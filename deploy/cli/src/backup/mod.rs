@@ -28,14 +28,14 @@ use crate::output::{Form, print_bytes};
 /// `caucus backup`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Make an incremental backup, or a full one if the cluster has none with this key.
-    #[command(after_help = "\
-All groups are saved at one revision while the cluster keeps serving. An interrupted backup is resumed.
-
-Examples:
-  caucus backup create /backups/caucus
-  caucus backup create s3://backups/caucus --full --key-file backup.key    with AWS_ACCESS_KEY_ID, AWS_ENDPOINT, ...
-  caucus backup create - > caucus.tar                                      a full one; unpack it to restore it")]
+    /// Create an incremental backup, or a full one if the cluster has no backup with this key.
+    #[command(
+        after_help = "All groups are backed up at one revision while the cluster keeps serving. An interrupted backup is \
+     resumed.\n\nExamples:\n  caucus backup create /backups/caucus\n  caucus backup create \
+     s3://backups/caucus --full --key-file backup.key    with AWS_ACCESS_KEY_ID, AWS_ENDPOINT, ...\n  \
+     caucus backup create - > caucus.tar                                      a full backup; unpack it \
+     to restore it"
+    )]
     Create(CreateArgs),
     /// List the backups in a destination, by cluster and then by revision.
     List {
@@ -45,7 +45,7 @@ Examples:
         #[arg(short, long, value_enum, default_value = "table")]
         output: Form,
     },
-    /// Read backups back, and report the first one that is damaged.
+    /// Verify backups by reading them in full, and report the first corrupt one.
     Verify {
         /// The folder or address that contains the backups.
         place: String,
@@ -64,10 +64,10 @@ Examples:
 pub struct CreateArgs {
     /// A folder, `s3://BUCKET/PREFIX`, or `-` for a `tar` archive on standard output.
     place: String,
-    /// Make a full backup, so that earlier ones can be deleted.
+    /// Create a full backup, so that earlier ones can be deleted.
     #[arg(long)]
     full: bool,
-    /// A file with at least 32 characters that encrypt the backup. The backup cannot be read without it.
+    /// A file with the encryption key, at least 32 characters. The backup cannot be read without it.
     #[arg(long, value_name = "FILE", env = "CAUCUS_BACKUP_KEY_FILE")]
     key_file: Option<PathBuf>,
     #[command(flatten)]
@@ -88,7 +88,7 @@ pub struct DeleteArgs {
     /// Delete all backups of --cluster.
     #[arg(long, requires = "cluster", conflicts_with_all = ["backups", "older_than"])]
     all: bool,
-    /// The ID of the only cluster whose backups to delete, or its first digits.
+    /// The ID, or an ID prefix, of the only cluster whose backups to delete.
     #[arg(long, value_name = "ID", conflicts_with = "backups", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     cluster: Option<String>,
 }
@@ -183,7 +183,7 @@ async fn verify(place: &str, mut names: Vec<String>, keys: &KeyringArgs) -> Resu
     if let Some(name) = names.iter().rfind(is_orphan) {
         eprintln!("warning: {name} cannot be restored: a backup that it builds on is missing");
     }
-    eprintln!("{} backups are whole", backups.len());
+    eprintln!("{} backups are intact", backups.len());
     Ok(())
 }
 
@@ -191,7 +191,7 @@ async fn delete(args: DeleteArgs) -> Result<(), Fatal> {
     let Existing { place, backup } = Existing::open(&args.place)?;
     if let Some(backup) = backup {
         return Err(Fatal::setup(format!(
-            "{}: this is the backup {backup}; give the destination that contains it",
+            "{}: this is the backup {backup}; specify the destination that contains it",
             args.place
         )));
     }
@@ -233,7 +233,7 @@ fn print(form: Form, backups: &[Manifest]) -> Result<(), Fatal> {
     print_bytes(lines.collect::<String>().as_bytes())
 }
 
-/// Backups as they are listed.
+/// Returns the listing of backups as JSON.
 pub fn shown(backups: &[Manifest]) -> Value {
     let one = |backup: &Manifest| {
         let mut row = columns(backup);

@@ -1,4 +1,4 @@
-//! A cluster that is saved or restored, through its nodes.
+//! Backup and restore through a cluster's HTTP API.
 
 use std::time::Duration;
 
@@ -17,17 +17,17 @@ use tokio::time::timeout;
 use crate::endpoints::{Ask, Endpoints, Error};
 use crate::kv::encoded;
 
-/// A node that sends nothing for so long is gone.
+/// The idle timeout of a backup stream, after which the node counts as failed.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Leases that are kept alive with one request.
+/// The maximum number of leases in one keepalive request.
 const LEASES: usize = 10_000;
-/// A write is tried so often: a leader may be lost meanwhile.
+/// The maximum number of attempts of a write. Retries cover the loss of a leader.
 const ATTEMPTS: u32 = 30;
 
-/// See the module.
+/// A remote cluster that acts as the source of a backup or the target of a restore.
 pub struct Remote {
     endpoints: Endpoints,
-    /// Names what it asks for, so that nothing is done twice.
+    /// The prefix of the idempotency keys, which prevent duplicate lease grants.
     name: String,
 }
 
@@ -69,7 +69,10 @@ impl Remote {
                 Ok(None) => None,
                 Ok(Some(Ok(some))) => Some((Ok(some), body)),
                 Ok(Some(Err(error))) => Some((Err(error.to_string()), body)),
-                Err(_) => Some((Err("the node has fallen silent".to_owned()), body)),
+                Err(_) => Some((
+                    Err("timed out waiting for data from the node".to_owned()),
+                    body,
+                )),
             }
         });
         Ok(Contents {
@@ -79,7 +82,7 @@ impl Remote {
         })
     }
 
-    /// Sends something until it is done, or can't be.
+    /// Sends a request, and retries after retryable errors up to the attempt limit.
     async fn insist(&self, ask: &Ask) -> Result<Value, Error> {
         let mut attempt = 1;
         loop {
@@ -104,7 +107,7 @@ impl Remote {
         })?;
         let own = own.body(json!({ "ttl": ttl_s, "lease": format!("{id:x}") }).to_string());
         let granted = match self.insist(&own.repeatable()).await {
-            // Its client lives, and has it for other keys.
+            // The lease's client is still alive and uses it for other keys.
             Err(error) if error.code() == Some("lease_exists") => {
                 let new = json!({ "ttl": ttl_s }).to_string();
                 let new = Ask::new(Method::POST, "/v1/leases".to_owned()).body(new);

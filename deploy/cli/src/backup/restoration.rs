@@ -1,7 +1,7 @@
 //! Writing a backup or a snapshot into a cluster. A dry run performs all steps but the last.
 //!
 //! ```text
-//!  rehearse: read everything, check limits ─▶ check the target ─▶ skip revisions, write
+//!  read everything, check limits ─▶ check the target ─▶ skip revisions, write
 //! ```
 
 use std::num::NonZeroU64;
@@ -21,7 +21,7 @@ const REVISIONS_APART: u64 = 1_000_000_000;
 
 /// A restore or an import.
 pub struct Restoration<'a> {
-    /// The backup or the file, for messages.
+    /// The name of the backup or file, for messages.
     pub source: &'a str,
     /// The keys to write.
     pub wanted: Where,
@@ -33,15 +33,15 @@ pub struct Restoration<'a> {
     pub if_empty: Option<&'a str>,
     /// The advice if the target has keys.
     pub if_occupied: &'a str,
-    /// The limit on the rate of writing.
+    /// The write rate limit.
     pub bytes_per_second: Option<NonZeroU64>,
-    /// Write nothing.
+    /// Whether to run only the checks and write nothing.
     pub dry_run: bool,
 }
 
 impl Restoration<'_> {
-    /// Calls `write` for a rehearsal and then for the cluster, and returns a summary. A failure leaves no keys behind if the
-    /// cluster is still reachable.
+    /// Calls `write` for a dry run and then for the cluster, and returns a summary. A failed restore leaves no keys if
+    /// the cluster is still reachable.
     pub async fn run(
         &self,
         cluster: &Cluster,
@@ -97,7 +97,7 @@ impl Restoration<'_> {
     }
 }
 
-/// Checks the target and makes its revisions continue above `known`. Returns the revision that new ones follow.
+/// Checks the target and advances its revision above `known`. Returns the revision that new revisions follow.
 pub async fn begin(
     endpoints: &Endpoints,
     known: Option<u64>,
@@ -115,7 +115,8 @@ async fn check_target(
 ) -> Result<Value, endpoints::Error> {
     let body = json!({ "above": above(known), "prefix": prefix, "dry_run": true });
     match send_begin(endpoints, &body).await {
-        // A node of an earlier release refuses the field. Without revisions to skip, it changes nothing either.
+        // A node of an earlier release rejects the `dry_run` field. A request without revisions to skip changes nothing
+        // either.
         Err(error) if error.code() == Some("malformed_json") => {
             begin(endpoints, None, prefix).await
         }
@@ -134,14 +135,14 @@ async fn send_begin(endpoints: &Endpoints, body: &Value) -> Result<Value, endpoi
     Ok(endpoints.send_for_json(&begin).await?["revision"].take())
 }
 
-/// Deletes what a failed restore has written, and describes the outcome.
+/// Deletes the keys that a failed restore has written, and describes the outcome.
 async fn clear(remote: &Remote, prefix: &str) -> String {
     let delete = json!({ "then": [{ "delete": { "prefix": prefix } }] });
     let delete = Ask::new(Method::POST, "/v1/txn".to_owned()).body(delete.to_string());
     match remote.endpoints().send(&delete.repeatable()).await {
-        Ok(_) => "what was written is deleted again".to_owned(),
+        Ok(_) => "the partially restored keys were deleted".to_owned(),
         Err(_) => format!(
-            "some of it is written: delete all keys that begin with `{prefix}` before you try again"
+            "the restore is partially written: delete all keys with the prefix `{prefix}` before you retry"
         ),
     }
 }

@@ -14,21 +14,22 @@ use crate::fatal::Fatal;
 
 /// `caucus restore`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "\
-The whole backup and the target are checked before anything is written. Leases restart, and revisions continue far above the old ones,
-so no watch or fencing token of an old client goes back. Keep clients away until the restore is complete.
-
-Examples:
-  caucus restore /backups/caucus                                             the newest backup, into an empty cluster of any size
-  caucus restore /backups/caucus 00000000000000081234-full-925f5c11
-  caucus restore /backups/caucus --cluster 925f5c11 --to-time 2026-12-21T09:30:00Z
-  caucus restore /backups/caucus --prefix /app/ --to-prefix /restored/app/   next to the keys of a running cluster")]
+#[command(
+    after_help = "The whole backup and the target are checked before anything is written. Leases restart, and revisions \
+ continue far above the old ones,\nso no client sees a watch revision or fencing token decrease. Keep \
+ clients disconnected until the restore is complete.\n\nExamples:\n  caucus restore /backups/caucus                                             \
+ the newest backup, into an empty cluster of any size\n  caucus restore /backups/caucus \
+ 00000000000000081234-full-925f5c11\n  caucus restore /backups/caucus --cluster 925f5c11 --to-time \
+ 2026-12-21T09:30:00Z\n  caucus restore /backups/caucus --prefix /app/ --to-prefix /restored/app/   next \
+ to the keys of a running cluster"
+)]
 pub struct RestoreArgs {
     /// The folder or address that contains the backups.
     place: String,
     /// The name of the backup to restore, as `caucus backup list` shows it [default: the newest].
     backup: Option<String>,
-    /// The ID of the cluster whose backups to use, or its first digits. Required if the destination has backups of several.
+    /// The ID, or an ID prefix, of the cluster whose backups to use. Required if the destination has backups of several
+    /// clusters.
     #[arg(long = "cluster", value_name = "ID")]
     cluster_id: Option<String>,
     /// Restore the state just after this revision.
@@ -40,7 +41,7 @@ pub struct RestoreArgs {
     /// Restore only keys with this prefix.
     #[arg(long, default_value = "")]
     prefix: String,
-    /// The prefix that replaces --prefix. The cluster must have no keys with it yet.
+    /// The prefix that replaces --prefix. The cluster must not have any keys with this prefix yet.
     #[arg(long, value_name = "PREFIX")]
     to_prefix: Option<String>,
     /// Write at most this many bytes per second, to protect the clients of a running cluster [default: unlimited].
@@ -65,7 +66,7 @@ impl RestoreArgs {
                 "--to-time: `{text}` is not a time such as 2026-12-21T09:30:00Z"
             ))
         })?;
-        // `backup list` shows whole seconds, so a time without a fraction includes all of its second.
+        // `backup list` shows whole seconds, so a time without a fraction covers the entire second.
         let rest_ms = if text.contains('.') { 0 } else { 999 };
         let time_ms = (time.unix_timestamp_nanos() / 1_000_000).max(0) as u64;
         Ok(When::Time(time_ms + rest_ms))

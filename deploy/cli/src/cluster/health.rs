@@ -1,4 +1,4 @@
-//! The checks for scripts: `caucus cluster status` and `caucus node safe-to-stop`. A failed check exits with 1.
+//! Health checks for scripts: `caucus cluster status` and `caucus node safe-to-stop`. A failed check exits with 1.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -17,13 +17,13 @@ pub struct Wait {
     /// Repeat the check until it passes.
     #[arg(long)]
     pub(super) wait: bool,
-    /// Time after which --wait gives up and exits with 1. Without it, the wait has no limit.
+    /// The time after which --wait gives up and exits with 1. By default, the wait has no limit.
     #[arg(long, value_name = "SECONDS", requires = "wait")]
     wait_timeout: Option<u32>,
 }
 
 impl Wait {
-    /// The last response of `path`: the first that passes, or the one at the end of the wait.
+    /// Polls `path`, and returns the first response that passes, or the last one when the wait ends.
     async fn poll(
         &self,
         target: &AskArgs,

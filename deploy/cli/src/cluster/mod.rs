@@ -1,4 +1,4 @@
-//! For operators: `caucus cluster`, `node`, `group`, `vnode`, `ring`, `rebalance` and `top`.
+//! Operator commands: `caucus cluster`, `node`, `group`, `vnode`, `ring`, `rebalance` and `top`.
 
 mod health;
 mod progress;
@@ -23,42 +23,43 @@ use self::progress::Progress;
 pub use self::ring::{Ring, Vnode};
 pub(crate) use self::ring::{ring, vnode};
 
-/// Between two looks at something that takes a while.
+/// The polling interval while waiting for a long-running operation.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// Options of `caucus cluster`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// `status`: only what is wrong, and what to do; the exit code is 1 then. `upgrade`: end an upgrade of all nodes.
+    /// The action: `status` reports problems with advice, and exits with 1 if there are any; `upgrade` finalizes a
+    /// rolling upgrade.
     #[arg(value_enum)]
     what: Option<Show>,
 
-    /// For `status`.
+    /// The wait options of `status`.
     #[command(flatten)]
     wait: Wait,
 
-    /// The cluster to ask, and the form of the answer.
+    /// The cluster to connect to and the output format.
     #[command(flatten)]
     target: AskArgs,
 }
 
-/// A part of the cluster that `caucus cluster` shows.
+/// An action of `caucus cluster`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Show {
-    /// Whether it is healthy, or what is wrong.
+    /// Show whether the cluster is healthy, and list its problems.
     Status,
-    /// Let it use what all of its nodes can do: afterwards none of them can go back to the release before.
+    /// Raise the format level to the highest that all nodes support. No node can be downgraded afterwards.
     Upgrade,
 }
 
 /// `caucus node`.
 #[derive(Debug, Subcommand)]
 pub enum Node {
-    /// All nodes.
+    /// List all nodes.
     List(AskArgs),
-    /// One node, with its replicas.
+    /// Show a node and its replicas.
     Show {
-        /// Its number.
+        /// The node ID.
         node: u32,
         /// The cluster and the output format.
         #[command(flatten)]
@@ -66,7 +67,7 @@ pub enum Node {
     },
     /// Check that every group keeps a quorum of up-to-date voters without a node; exit with 1 otherwise.
     SafeToStop {
-        /// The node's number.
+        /// The node ID.
         node: u32,
         /// The options for waiting.
         #[command(flatten)]
@@ -75,50 +76,50 @@ pub enum Node {
         #[command(flatten)]
         target: AskArgs,
     },
-    /// Take all replicas off a node; it serves on, and gets none.
+    /// Move all replicas off a node. The node keeps serving clients and receives no new replicas.
     Drain {
         /// The node and the options of the change.
         #[command(flatten)]
         change: Change,
-        /// Return when it has none.
+        /// Wait until the node has no replicas.
         #[arg(long)]
         wait: bool,
     },
-    /// Let another node take the place of one: its replicas go there.
+    /// Replace a node by moving its replicas to another node.
     Replace {
         /// The node and the options of the change.
         #[command(flatten)]
         change: Change,
-        /// The node that gets them.
+        /// The ID of the node that receives the replicas.
         #[arg(long)]
         with: u32,
-        /// Return when they are there and the old node is no part of the cluster any more.
+        /// Wait until the replicas have moved, then remove the old node from the cluster.
         #[arg(long)]
         wait: bool,
     },
-    /// Let a node that was drained have replicas again.
+    /// Allow a drained node to hold replicas again.
     Undrain(Change),
     // A clap alias would not appear as a command in the help, where the release compatibility check looks for it.
     /// Alias of `undrain`.
     Add(Change),
-    /// Forget a node that has no replicas.
+    /// Remove a node that has no replicas.
     Remove {
         /// The node and the options of the change.
         #[command(flatten)]
         change: Change,
-        /// It is lost for good: its replicas are built on other nodes first.
+        /// Treat the node as permanently lost, and rebuild its replicas on other nodes first.
         #[arg(long)]
         dead: bool,
-        /// Return when it is gone.
+        /// Wait until the node is removed.
         #[arg(long)]
         wait: bool,
     },
 }
 
-/// A node to change.
+/// The node that a command changes.
 #[derive(Debug, clap::Args)]
 pub struct Change {
-    /// Its number.
+    /// The node ID.
     node: u32,
     #[command(flatten)]
     target: AskArgs,
@@ -127,65 +128,65 @@ pub struct Change {
 /// `caucus group`.
 #[derive(Debug, Subcommand)]
 pub enum Group {
-    /// All data groups.
+    /// List all data groups.
     List(AskArgs),
-    /// One group, with its replicas and how many entries each is behind the leader.
+    /// Show a group, its replicas and the number of entries by which each lags behind the leader.
     Show {
-        /// Its number.
+        /// The group ID.
         group: u32,
         /// The cluster and the output format.
         #[command(flatten)]
         target: AskArgs,
     },
-    /// Make another node the leader of a group.
+    /// Transfer the leadership of a group to another node.
     TransferLeader {
-        /// The group's number.
+        /// The group ID.
         group: u32,
-        /// The node that is to lead. Without it: the best of the others.
+        /// The node to transfer the leadership to. By default, the most suitable other node is chosen.
         #[arg(long)]
         to: Option<u32>,
         /// The cluster and the output format.
         #[command(flatten)]
         target: AskArgs,
     },
-    /// Put a replica of a group on another node.
+    /// Move a replica of a group to another node.
     MoveReplica {
-        /// The group's number; 0: the placement group.
+        /// The group ID; 0 for the placement group.
         group: u32,
-        /// The node that has it.
+        /// The source node.
         #[arg(long)]
         from: u32,
-        /// The node that gets it.
+        /// The destination node.
         #[arg(long)]
         to: u32,
-        /// Return when it is done.
+        /// Wait until the move is complete.
         #[arg(long)]
         wait: bool,
         /// The cluster and the output format.
         #[command(flatten)]
         target: AskArgs,
     },
-    /// Give a group one replica more.
+    /// Add a replica to a group.
     AddReplica(Replica),
-    /// Take a replica off a group that has more than it needs.
+    /// Remove a surplus replica from a group.
     RemoveReplica(Replica),
-    /// Add data groups: they get their share of the ring from the others.
+    /// Add data groups. They receive their share of the ring from the existing groups.
     Add {
-        /// So many.
+        /// The number of groups to add.
         #[arg(long, default_value_t = 1)]
         count: u32,
         /// The cluster and the output format.
         #[command(flatten)]
         target: AskArgs,
     },
-    /// Give all vnodes of a group to others, with their keys; when it has none it is gone.
+    /// Remove a group after moving its vnodes and their keys to other groups.
     Remove {
-        /// The group's number.
+        /// The group ID.
         group: u32,
-        /// As long as it isn't gone: it is to have some again.
+        /// Cancel a removal that is in progress.
         #[arg(long)]
         undo: bool,
-        /// Return when it is gone.
+        /// Wait until the group is removed.
         #[arg(long, conflicts_with = "undo")]
         wait: bool,
         /// The cluster and the output format.
@@ -194,22 +195,22 @@ pub enum Group {
     },
 }
 
-/// A replica that comes or goes.
+/// The replica to add or remove.
 #[derive(Debug, clap::Args)]
 pub struct Replica {
-    /// The group's number; 0: the placement group.
+    /// The group ID; 0 for the placement group.
     group: u32,
-    /// The node that gets or loses it.
+    /// The node to add the replica to or remove it from.
     #[arg(long)]
     on: u32,
-    /// Return when it is done.
+    /// Wait until the change is complete.
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
     target: AskArgs,
 }
 
-/// Prints what a node knows of the cluster, or only what is wrong.
+/// Runs `caucus cluster`.
 pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     match args.what {
         Some(Show::Status) => health::status(&args.target, &args.wait).await,
@@ -255,7 +256,7 @@ pub(crate) async fn node(command: Node) -> Result<(), Fatal> {
             if !dead || !wait {
                 return Ok(());
             }
-            // It was drained, if it had replicas: then the same removes it now.
+            // If the node had replicas, the first request only drained it. The same request now removes it.
             change.emptied().await?;
             change.make(Method::DELETE, how).await
         }
@@ -271,7 +272,7 @@ impl Change {
         print_answer(&self.target, &self.ask(method, how).repeatable()).await
     }
 
-    /// Returns when the node has no replicas, or isn't there any more.
+    /// Waits until the node has no replicas or no longer exists.
     async fn emptied(&self) -> Result<(), Fatal> {
         let left = |nodes: &Value| {
             let mut nodes = nodes.as_array().into_iter().flatten();
@@ -285,7 +286,7 @@ impl Change {
     }
 }
 
-/// Looks again and again until none of `what` are `left` that have to go somewhere, and shows that on a terminal.
+/// Polls `path` until `left` returns 0, and shows a progress bar labelled `what` on a terminal.
 async fn wait_for(
     what: &'static str,
     target: &AskArgs,
@@ -330,7 +331,7 @@ pub(crate) async fn group(command: Group) -> Result<(), Fatal> {
         }
         Group::Add { count, target } => {
             let ask = Ask::new(Method::POST, "/v1/groups".to_owned());
-            // Twice would be twice as many.
+            // The request is not idempotent: a retry would add the groups twice.
             print_answer(&target, &ask.body(json!({ "count": count }).to_string())).await
         }
         Group::Remove {
@@ -359,7 +360,7 @@ impl Replica {
     }
 }
 
-/// `wanted`: the node that a replica goes `to`, and the one that it comes `from`.
+/// Changes the replicas of a group. `wanted` names the destination node (`to`), the source node (`from`), or both.
 async fn change_replicas(
     target: &AskArgs,
     group: u32,
@@ -372,7 +373,7 @@ async fn change_replicas(
     if !wait {
         return Ok(());
     }
-    // The node that answers may not have heard of the change yet.
+    // The responding node may not have learned of the change yet.
     let left = |group: &Value| {
         let replicas = group["replicas"].as_array();
         let is_on = |node: &Value| {

@@ -1,29 +1,29 @@
-//! Things on their way to somewhere else, for who waits at a terminal.
+//! The progress bar for commands that wait for replicas or vnodes to move.
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-/// A bar, from the first look on; hidden where standard error is no terminal.
+/// A progress bar that appears at the first update. It is hidden if standard error is not a terminal.
 pub(super) struct Progress {
     what: &'static str,
     bar: Option<ProgressBar>,
 }
 
 impl Progress {
-    /// Of replicas, or whatever there is several of.
+    /// Creates a progress bar for items with this plural name, such as "replicas".
     pub(super) fn of(what: &'static str) -> Progress {
         Progress { what, bar: None }
     }
 
-    /// So many are not there yet.
+    /// Updates the bar with the number of remaining items.
     pub(super) fn show(&mut self, left: u64) {
         let bar = self.bar.get_or_insert_with(|| {
-            let template = "{bar:40} {pos}/{len} {msg}, {per_sec}, {elapsed} passed, {eta} left";
-            let style = ProgressStyle::with_template(template).expect("a fixed template");
+            let template = "{bar:40} {pos}/{len} {msg}, {per_sec}, {elapsed} elapsed, {eta} left";
+            let style = ProgressStyle::with_template(template).expect("the template is valid");
             ProgressBar::new(left)
                 .with_style(style)
                 .with_message(self.what)
         });
-        // More may have come to it meanwhile.
+        // The total may have grown since the last update.
         let all = bar.length().unwrap_or(0).max(left);
         bar.set_length(all);
         bar.set_position(all - left);
@@ -43,11 +43,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bar_counts_what_has_arrived() {
+    fn bar_counts_completed_items() {
         let mut progress = Progress::of("replicas");
         for (left, expected) in [(3, (0, 3)), (1, (2, 3)), (4, (0, 4)), (2, (2, 4))] {
             progress.show(left);
-            let bar = progress.bar.as_ref().expect("it was shown");
+            let bar = progress
+                .bar
+                .as_ref()
+                .expect("the bar exists after an update");
             assert_eq!((bar.position(), bar.length().unwrap_or(0)), expected);
         }
     }

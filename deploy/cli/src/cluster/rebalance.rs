@@ -1,4 +1,4 @@
-//! What moves between groups: plans, and hot spots.
+//! `caucus rebalance` and `caucus top`: rebalancing plans and hot spots.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,63 +19,64 @@ use crate::text;
 pub struct Rebalance {
     #[arg(value_enum, default_value = "status")]
     what: Balancing,
-    /// For `apply`: a file with what `caucus rebalance plan -o json` has written, or `-`. Without it a plan is made now.
+    /// For `apply`: a file with the output of `caucus rebalance plan -o json`, or `-` for standard input. By default, a
+    /// new plan is computed.
     plan: Option<PathBuf>,
-    /// For `apply`: give the vnodes of the plan back to the groups that had them.
+    /// For `apply`: move the plan's vnodes back to their previous groups.
     #[arg(long, requires = "plan")]
     undo: bool,
-    /// For `apply`: return when everything is where it is to be.
+    /// For `apply`: wait until all moves are complete.
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
     target: AskArgs,
 }
 
-/// Something to do about vnodes that move by themselves.
+/// An action of `caucus rebalance`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Balancing {
-    /// Show what moves.
+    /// Show the moves in progress.
     Status,
-    /// Show what is going to move, and what holds it up.
+    /// Show the planned moves and what blocks them.
     Plan,
-    /// Let it move now, as a plan has it.
+    /// Start the moves of a plan.
     Apply,
-    /// Show what isn't as it is meant to be, and why.
+    /// Show where the placement differs from the goal, and why.
     Explain,
-    /// Let nothing begin to move by itself.
+    /// Pause automatic rebalancing: start no new moves.
     Pause,
-    /// Go on.
+    /// Resume automatic rebalancing.
     Resume,
-    /// Pause, and take back what has begun to move.
+    /// Pause automatic rebalancing and roll back the moves in progress.
     Abort,
 }
 
 /// Options of `caucus top`.
 #[derive(Debug, clap::Args)]
 pub struct Top {
-    /// What to put in order.
+    /// The unit to rank by load.
     #[arg(long, value_enum, default_value = "group")]
     by: By,
-    /// So many rows.
+    /// The maximum number of rows.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
-    /// Show it again after so many seconds, until Ctrl-C.
+    /// The refresh interval. The command repeats until Ctrl-C.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     every: Option<u64>,
     #[command(flatten)]
     target: AskArgs,
 }
 
-/// Whatever requests can be counted by.
+/// The unit by which requests are aggregated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum By {
-    /// Groups.
+    /// Data groups.
     Group,
-    /// Parts of the ring.
+    /// Vnodes of the ring.
     Vnode,
-    /// Directories of the busiest keys.
+    /// The directories of the busiest keys.
     Directory,
-    /// The busiest keys, by a sample.
+    /// The busiest keys, estimated by sampling.
     Key,
 }
 
@@ -84,7 +85,7 @@ pub(crate) async fn rebalance(asked: Rebalance) -> Result<(), Fatal> {
     let is_apply = asked.what == Balancing::Apply;
     if !is_apply && (asked.plan.is_some() || asked.wait) {
         return Err(Fatal::setup(
-            "only `caucus rebalance apply` takes a plan, or --wait",
+            "a plan and --wait apply only to `caucus rebalance apply`",
         ));
     }
     let verb = match asked.what {
@@ -132,13 +133,13 @@ async fn apply(asked: &Rebalance) -> Result<(), Fatal> {
     show(answer, target.output)?;
     if let (Some(file), false, Form::Table) = (&asked.plan, asked.undo, target.output) {
         eprintln!(
-            "`caucus rebalance apply {} --undo` takes it back",
+            "to revert the plan, run `caucus rebalance apply {} --undo`",
             file.display()
         );
     }
     match asked.wait {
         true => {
-            // The node that answers may not have heard of the plan yet.
+            // The responding node may not have learned of the plan yet.
             let left = |shown: &Value| match shown["epoch"].as_u64() < epoch {
                 true => 1,
                 false => left(shown),
@@ -156,12 +157,12 @@ fn read(file: &Path) -> Result<Value, Fatal> {
     plan.ok_or_else(|| {
         let file = file.display();
         Fatal::setup(format!(
-            "{file}: no plan as `caucus rebalance plan -o json` writes it"
+            "{file}: not a plan from `caucus rebalance plan -o json`"
         ))
     })
 }
 
-/// Lets the vnodes that have got where they were to be go back. `vnodes`: where they are now.
+/// Inverts a plan, keeping only the vnodes that have reached their destination. `vnodes` lists the current owners.
 fn reverse(plan: &mut Value, epoch: &Value, vnodes: &Value) {
     plan["epoch"] = epoch.clone();
     let owner = |vnode: &Value| vnodes.get(vnode.as_u64()? as usize)?.get("group");
@@ -177,7 +178,7 @@ fn reverse(plan: &mut Value, epoch: &Value, vnodes: &Value) {
     }
 }
 
-/// Vnodes that aren't yet where they are to be.
+/// Returns the number of vnodes that have not reached their destination.
 fn left(shown: &Value) -> u64 {
     let all = ["moves", "planned"].map(|name| shown[name].as_array());
     let steps = all.into_iter().flatten().flatten();
@@ -191,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_plan_has_moved_goes_back() {
+    fn undo_reverses_only_completed_moves() {
         let mut plan = json!({"epoch": 7, "steps": [{"from": 1, "to": 4, "vnodes": [0, 1]}]});
         let vnodes = json!([{"vnode": 0, "group": 4}, {"vnode": 1, "group": 1}]);
         reverse(&mut plan, &json!(9), &vnodes);

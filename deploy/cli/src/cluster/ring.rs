@@ -1,4 +1,4 @@
-//! The ring: who has which part of it.
+//! `caucus vnode` and `caucus ring`: the ownership of the ring.
 
 use clap::Subcommand;
 use hyper::Method;
@@ -13,33 +13,33 @@ use crate::kv::encoded;
 /// `caucus vnode`.
 #[derive(Debug, Subcommand)]
 pub enum Vnode {
-    /// All vnodes, with the group that owns each.
+    /// List all vnodes and the groups that own them.
     List {
-        /// Only those of this group.
+        /// The only group whose vnodes to list.
         #[arg(long)]
         group: Option<u32>,
         /// The cluster and the output format.
         #[command(flatten)]
         target: AskArgs,
     },
-    /// Give vnodes of one group to another, with all that is in them.
+    /// Move vnodes and their data from one group to another.
     Move {
-        /// Their numbers.
+        /// The vnode IDs.
         #[arg(required = true)]
         vnodes: Vec<u32>,
-        /// The group that gets them.
+        /// The destination group.
         #[arg(long)]
         to: u32,
-        /// Return when it has them.
+        /// Wait until the destination group owns the vnodes.
         #[arg(long)]
         wait: bool,
         /// The cluster and the output format.
         #[command(flatten)]
         target: AskArgs,
     },
-    /// One vnode.
+    /// Show a vnode.
     Show {
-        /// Its number.
+        /// The vnode ID.
         vnode: u32,
         /// The cluster and the output format.
         #[command(flatten)]
@@ -50,9 +50,9 @@ pub enum Vnode {
 /// `caucus ring`.
 #[derive(Debug, Subcommand)]
 pub enum Ring {
-    /// The groups' shares of the ring, or the place of a key.
+    /// Show each group's share of the ring, or the location of a key.
     Show {
-        /// The key whose vnode, group and nodes are wanted.
+        /// The key whose vnode, group and nodes to show.
         #[arg(long)]
         key: Option<String>,
         /// The cluster and the output format.
@@ -99,7 +99,7 @@ pub(crate) async fn ring(Ring::Show { key, target }: Ring) -> Result<(), Fatal> 
     print(target, place).await
 }
 
-/// Returns when a group is gone, which it is a moment after its last vnode.
+/// Waits until a group is removed, which happens shortly after its last vnode has moved.
 pub(super) async fn emptied(target: &AskArgs, group: u32) -> Result<(), Fatal> {
     let left = |groups: &Value| {
         let mut groups = groups.as_array().into_iter().flatten();
@@ -109,7 +109,7 @@ pub(super) async fn emptied(target: &AskArgs, group: u32) -> Result<(), Fatal> {
     wait_for("vnodes", target, "/v1/groups", left).await
 }
 
-/// Returns when a group has all of these.
+/// Waits until the group `to` owns all of these vnodes.
 async fn moved(target: &AskArgs, vnodes: &[u32], to: u32) -> Result<(), Fatal> {
     let left = |there: &Value| {
         let there = there.as_array().into_iter().flatten();

@@ -1,4 +1,4 @@
-//! Routing rules: which part of a key decides where it is.
+//! `caucus route`: routing rules, which select the part of a key that determines its group.
 
 use clap::{Subcommand, ValueEnum};
 use hyper::Method;
@@ -13,29 +13,29 @@ use crate::kv::encoded;
 /// `caucus route`.
 #[derive(Debug, Subcommand)]
 pub enum Route {
-    /// The rules. For keys without one, the first two parts of the directory decide.
+    /// List the routing rules. A key without a rule is routed by the first two segments of its directory.
     List(AskArgs),
-    /// Give the keys under a prefix a rule. There must be no key yet whose place it changes.
+    /// Set the routing rule of a prefix. The change must not alter the routing of any existing key.
     #[command(after_help = "Examples:
   caucus route set /jobs/ key             spread the keys of a busy directory over all groups
   caucus route set /tenants/ segments 3   keep /tenants/NAME/REGION/ together, not all of /tenants/NAME/
   caucus route set /carts/ tag            keep keys with the same {tag} together")]
     Set {
-        /// Ends with `/`.
+        /// The key prefix, which must end with `/`.
         prefix: String,
-        /// The part of a key that decides where it is.
+        /// The part of a key that determines its group.
         #[arg(value_enum)]
         rule: Rule,
-        /// With `segments`: their number, from the start of the key.
+        /// For `segments`: the number of segments, counted from the start of the key.
         #[arg(required_if_eq("rule", "segments"))]
         segments: Option<u32>,
         /// The options of the change.
         #[command(flatten)]
         change: Change,
     },
-    /// Take the rule of a prefix away. There must be no key whose place that changes.
+    /// Remove the routing rule of a prefix. The change must not alter the routing of any existing key.
     Remove {
-        /// As `list` shows it.
+        /// The key prefix, as `list` shows it.
         prefix: String,
         /// The options of the change.
         #[command(flatten)]
@@ -43,10 +43,10 @@ pub enum Route {
     },
 }
 
-/// Options of both changes.
+/// The options that `set` and `remove` share.
 #[derive(Debug, clap::Args)]
 pub struct Change {
-    /// Only if the rules are at this version, as `list` shows it.
+    /// The version that the rules must have for the change to apply, as `list` shows it.
     #[arg(long)]
     if_version: Option<u64>,
     #[command(flatten)]
@@ -56,13 +56,13 @@ pub struct Change {
 /// The part of a key that is hashed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Rule {
-    /// So many parts of the path.
+    /// The first N segments of the path.
     Segments,
     /// The whole directory.
     Directory,
-    /// All of it: the keys of a directory are spread.
+    /// The whole key, which spreads the keys of a directory over all groups.
     Key,
-    /// The first `{...}` behind the prefix.
+    /// The first `{...}` after the prefix.
     Tag,
 }
 

@@ -1,8 +1,8 @@
-//! What operators see, for eyes: short cells, and paragraphs for problems.
+//! Human-readable output for operators: short table cells, and a paragraph per problem.
 
 use serde_json::{Value, json};
 
-/// For eyes: the state, and a paragraph for each problem.
+/// Formats the cluster's status and a paragraph for each problem.
 pub(super) fn told(cluster: &Value) -> String {
     let text = |value: &Value| value.as_str().unwrap_or("unknown").to_owned();
     let problems = cluster["problems"].as_array();
@@ -17,8 +17,8 @@ pub(super) fn told(cluster: &Value) -> String {
     )
 }
 
-/// For eyes: of replicas only where they are, of roles only those that a node has. What isn't as expected
-/// stays as it is.
+/// Shortens a response for a table: replicas become their node IDs, and roles become a list of the enabled ones. Values
+/// of an unexpected shape are left unchanged.
 pub(super) fn shorten(answer: &mut Value) {
     match answer {
         Value::Array(items) => items.iter_mut().for_each(shorten_item),
@@ -37,7 +37,7 @@ fn shorten_cluster(cluster: &mut Value) {
     list(cluster, "steps").for_each(shorten_item);
 }
 
-/// One node, group or vnode of a list.
+/// Shortens one node, group or vnode of a list.
 fn shorten_item(item: &mut Value) {
     if let Some(replicas) = item
         .get("replicas")
@@ -46,7 +46,7 @@ fn shorten_item(item: &mut Value) {
     {
         item["replicas"] = replicas;
     }
-    // Of a plan it is a long list.
+    // A plan's vnode list is long, so show only its length.
     if let Some(vnodes) = item.get("vnodes").and_then(Value::as_array) {
         item["vnodes"] = json!(vnodes.len());
     }
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_names_each_problem_with_its_advice() {
+    fn status_lists_each_problem_with_its_advice() {
         let problem = json!({"problem": "node 3 has been silent", "advice": "start it again"});
         let cluster = json!({"status": "degraded", "problems": [problem]});
         let expected = "degraded\n\nnode 3 has been silent\n  start it again\n";

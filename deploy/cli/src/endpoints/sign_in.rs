@@ -9,7 +9,7 @@ use crate::fatal::Fatal;
 /// Credentials, for a cluster with authentication.
 #[derive(Debug, clap::Args)]
 struct SignInOptions {
-    /// The user to sign in as, if authentication is enabled.
+    /// The user to authenticate as, if authentication is enabled.
     #[arg(
         long,
         env = variable("CAUCUS_USER"),
@@ -18,7 +18,7 @@ struct SignInOptions {
     )]
     user: Option<String>,
 
-    /// The user's password, unless it follows the name.
+    /// The password, unless it is given as `--user NAME:PASSWORD`.
     #[arg(
         long,
         env = variable("CAUCUS_PASSWORD"),

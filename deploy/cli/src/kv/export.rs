@@ -1,4 +1,4 @@
-//! Keys and values as lines.
+//! `caucus kv export`: prints keys and values as NDJSON.
 
 use bytes::Bytes;
 use hyper::Method;
@@ -11,30 +11,30 @@ use crate::endpoints::{Ask, Cluster, Endpoints};
 use crate::fatal::Fatal;
 use crate::output::print_bytes;
 
-/// Keys asked for at a time.
+/// The number of keys per page.
 const PAGE_KEYS: u64 = 1000;
 
 /// Options of `caucus kv export`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  caucus kv export --prefix /config/ > config.ndjson")]
 pub struct Args {
-    /// Keys that begin so.
+    /// The prefix of the keys to export.
     #[arg(long, default_value = "")]
     prefix: String,
 
-    /// Leave out keys that have a lease; otherwise they are exported without it.
+    /// Skip keys that have a lease. By default, they are exported without the lease.
     #[arg(long)]
     skip_leased: bool,
 
     #[command(flatten)]
     cluster: Cluster,
 
-    /// Form of the lines: what `caucus kv import` reads.
+    /// The output format, which `caucus kv import` reads.
     #[arg(short, long, default_value = "json", value_parser = ["json"])]
     output: String,
 }
 
-/// Prints one line a key, in the order of keys.
+/// Prints one line per key, in key order.
 pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     let endpoints = args.cluster.connect()?;
     let mut pages = Pages::new(format!("/v1/kv?prefix={}", encoded(&args.prefix)), None);
@@ -42,7 +42,8 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     while let Some(body) = pages.next(&endpoints).await? {
         let body = std::str::from_utf8(&body).map_err(not_a_listing)?;
         let mut page: Page<'_> = serde_json::from_str(body).map_err(not_a_listing)?;
-        // A lock that is held ends with its holder's lease. Without that it would be held for ever.
+        // A lock is released when its holder's lease expires. Without the lease, an imported lock would be held
+        // forever.
         page.items
             .retain(|item| !item.is_leased() || !(args.skip_leased || item.is_internal()));
         leased += page.items.iter().filter(|item| item.is_leased()).count();
@@ -54,13 +55,13 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     eprintln!("exported {count} keys");
     if leased > 0 {
         eprintln!(
-            "{leased} of them have a lease, which isn't exported: --skip-leased leaves them out"
+            "{leased} of them have a lease, which is not exported: --skip-leased omits such keys"
         );
     }
     Ok(())
 }
 
-/// A listing, page by page.
+/// A paginated listing.
 #[derive(Debug)]
 pub(super) struct Pages {
     base: String,
@@ -75,7 +76,7 @@ enum Next {
     End,
 }
 
-/// The end of a page, as it says it itself. Items and prefixes count alike.
+/// The fields of a page that pagination needs. Items and prefixes both count toward the limit.
 #[derive(Deserialize)]
 struct Head {
     items: Vec<IgnoredAny>,
@@ -86,7 +87,7 @@ struct Head {
 }
 
 impl Pages {
-    /// `base` is path and query without `limit` and `cursor`.
+    /// Starts a listing. `base` is the path and query without `limit` and `cursor`.
     pub(super) fn new(base: String, limit: Option<u64>) -> Pages {
         let next = match limit {
             Some(0) => Next::End,
@@ -99,7 +100,7 @@ impl Pages {
         }
     }
 
-    /// One more page, none at the end.
+    /// Returns the next page, or `None` at the end.
     pub(super) async fn next(&mut self, endpoints: &Endpoints) -> Result<Option<Bytes>, Fatal> {
         let limit = self.left.map_or(PAGE_KEYS, |left| left.min(PAGE_KEYS));
         let path = match &self.next {
@@ -120,5 +121,5 @@ impl Pages {
 }
 
 fn not_a_listing(error: impl std::fmt::Display) -> Fatal {
-    Fatal::failed(format!("the answer is no listing: {error}"))
+    Fatal::failed(format!("the response is not a listing: {error}"))
 }

@@ -1,14 +1,14 @@
-//! Many lines to many batches.
+//! `caucus kv import`: writes lines in batches.
 //!
 //! ```text
-//!   lines ── parse ──▶ chunk ── full, or key repeated ──▶ at most N chunks under way ──▶ tally
-//!                                                          each: batch, retry what can be
+//!   lines ── parse ──▶ chunk ── full, or key repeated ──▶ at most N chunks in flight ──▶ tally
+//!                                                          each: one batch, with retries
 //! ```
 //!
-//! Invariant: of two lines with one key the later one wins. So no chunk holds a key twice, and a chunk
-//! waits while its key is under way.
+//! Invariant: of two lines with the same key, the later one wins. No chunk therefore contains a key twice, and a line
+//! waits while its key is in flight.
 //!
-//! A put whose outcome is unknown is sent again: it sets the same value.
+//! A put with an unknown outcome is retried, which is safe because it sets the same value.
 
 mod sender;
 
@@ -30,54 +30,53 @@ use crate::output::Form;
 use crate::text;
 use sender::{Outcome, Sender};
 
-/// Operations of one chunk carry at most this, far below what one request may.
+/// The maximum size of a chunk's operations, far below the request size limit.
 const CHUNK_BYTES: usize = 512 << 10;
 
 /// Options of `caucus kv import`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Every line is a JSON object, {\"key\": \"...\", \"value\": ...}. A string is kept as text/plain, any other value as
-application/json, unless the line has a \"content_type\"; \"key64\" and \"value64\" hold bytes in base64. `caucus kv export`
-writes such lines. The file may be UTF-8 or UTF-16; empty lines are skipped.
-The exit code is 1 if a line failed; each one that did is named, and the others are written.
-
-Examples:
-  caucus kv export --prefix /config/ > config.ndjson
-  caucus kv import config.ndjson --prefix /copy
-  jq -c '.[]' people.json | caucus kv import - --key-field id --prefix /people/")]
+#[command(
+    after_help = "Each line is a JSON object, {\"key\": \"...\", \"value\": ...}. A string is stored as text/plain and \
+ any other value as\napplication/json, unless the line has a \"content_type\"; \"key64\" and \"value64\" \
+ hold bytes in base64. `caucus kv export`\nwrites such lines. The file may be UTF-8 or UTF-16; empty \
+ lines are skipped.\nThe exit code is 1 if a line failed. Each failed line is reported, and the other \
+ lines are written.\n\nExamples:\n  caucus kv export --prefix /config/ > config.ndjson\n  caucus kv \
+ import config.ndjson --prefix /copy\n  jq -c '.[]' people.json | caucus kv import - --key-field id \
+ --prefix /people/"
+)]
 pub struct Args {
-    /// File of lines; `-` is standard input.
+    /// The NDJSON file to import; `-` for standard input.
     file: PathBuf,
 
-    /// Take each line as a value, and this field of it as the key.
+    /// The field to use as the key. Each whole line is then stored as the value.
     #[arg(long, value_name = "FIELD")]
     key_field: Option<String>,
 
-    /// Put this in front of every key.
+    /// A prefix to prepend to every key.
     #[arg(long, default_value = "")]
     prefix: String,
 
-    /// Keys of one request.
+    /// The number of keys per request.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1024))]
     batch: u16,
 
-    /// Requests under way at a time.
+    /// The maximum number of concurrent requests.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=256))]
     parallel: u16,
 
-    /// Give up when nothing could be written for so long, in seconds.
+    /// The time without a successful write after which the import gives up, in seconds.
     #[arg(long, default_value_t = 60, value_name = "SECONDS")]
     patience: u64,
 
     #[command(flatten)]
     cluster: Cluster,
 
-    /// Print also how many keys were written, and how many lines failed, in this form.
+    /// The format in which to also print the counts of written keys and failed lines.
     #[arg(short, long, value_enum)]
     output: Option<Form>,
 }
 
-/// Writes all lines; an error if one of them failed.
+/// Imports all lines. Fails if any line failed.
 pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     let patience = Duration::from_secs(args.patience);
     let sender = Arc::new(Sender::new(args.cluster.connect()?, patience));
@@ -106,7 +105,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     import.report(begun.elapsed())
 }
 
-/// Shown only if standard error is a terminal.
+/// Creates the progress bar, which is shown only if standard error is a terminal.
 fn bar(bytes: Option<u64>) -> ProgressBar {
     let (bar, template) = match bytes {
         Some(bytes) => (
@@ -115,7 +114,7 @@ fn bar(bytes: Option<u64>) -> ProgressBar {
         ),
         None => (ProgressBar::new_spinner(), "{spinner} {bytes} {msg}"),
     };
-    let style = ProgressStyle::with_template(template).expect("a fixed template");
+    let style = ProgressStyle::with_template(template).expect("the template is valid");
     bar.with_style(style)
 }
 
@@ -125,7 +124,7 @@ struct Limits {
     parallel: usize,
 }
 
-/// An import under way.
+/// A running import.
 struct Import {
     sender: Arc<Sender>,
     shape: Shape,
@@ -185,7 +184,7 @@ impl Import {
     }
 
     async fn take(&mut self, number: u64, text: &str) {
-        // Files that were put one behind the other have more than one mark.
+        // Concatenated files can contain several byte-order marks.
         let text = text.trim_start_matches('\u{feff}').trim();
         if text.is_empty() {
             return;
@@ -209,7 +208,7 @@ impl Import {
         self.chunk.push(line);
     }
 
-    /// Sends the chunk on its way, once there is room.
+    /// Sends the current chunk as soon as the concurrency limit allows.
     async fn dispatch(&mut self) {
         while self.tasks.len() >= self.limits.parallel && self.absorb().await {}
         let chunk = std::mem::take(&mut self.chunk);
@@ -221,12 +220,12 @@ impl Import {
         }
     }
 
-    /// Waits for one chunk; false if none is under way.
+    /// Waits for one chunk to complete. Returns `false` if none is in flight.
     async fn absorb(&mut self) -> bool {
         let Some(outcome) = self.tasks.join_next().await else {
             return false;
         };
-        let outcome = outcome.expect("a chunk doesn't panic");
+        let outcome = outcome.expect("a chunk's task does not panic");
         for key in &outcome.keys {
             self.under_way.remove(key);
         }
@@ -256,10 +255,10 @@ impl Import {
             ..
         } = self;
         let seconds = elapsed.as_secs_f64();
-        eprintln!("imported {written} keys in {seconds:.1} s, {retries} requests sent again");
+        eprintln!("imported {written} keys in {seconds:.1} s, {retries} requests retried");
         match gave_up {
             Some(reason) => Err(Fatal::failed(format!(
-                "gave up, the lines after the last one named weren't tried: {reason}"
+                "gave up; the lines after the last reported one were not attempted: {reason}"
             ))),
             None if failed > 0 => Err(Fatal::failed(format!("{failed} lines failed"))),
             None => Ok(()),

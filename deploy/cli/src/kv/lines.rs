@@ -1,4 +1,4 @@
-//! The lines that `import` reads and `export` writes: one JSON object a key.
+//! The lines that `import` reads and `export` writes: one JSON object per key.
 //!
 //! ```json
 //! {"key": "/config/a", "value": {"any": ["JSON", 1]}}
@@ -7,12 +7,12 @@
 //! {"key": "/logo", "value64": "iVBORw0KGgo=", "content_type": "image/png"}
 //! ```
 //!
-//! As in `/v1/batch`, a string is kept as `text/plain` and everything else as `application/json`, unless
-//! the line names another type; keys and values that aren't UTF-8 stand in `key64` and `value64`, in
-//! base64. With a key field every line is a value itself, and one of its fields is the key.
+//! As in `/v1/batch`, a string is stored as `text/plain` and any other value as `application/json`, unless the line
+//! specifies another type. Keys and values that are not UTF-8 appear in `key64` and `value64`, in base64. With a key
+//! field, each line is itself the value, and one of its fields is the key.
 //!
-//! Invariant: the text of a value goes through as it is, so that numbers keep all their digits and
-//! objects their order. JSON that is laid out over several lines is exported on one, and as it was in `value64` beside it.
+//! Invariant: the text of a value is passed through verbatim, so that numbers keep all their digits and objects their
+//! order. Multi-line JSON is exported on one line, with its original bytes in `value64`.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -32,7 +32,7 @@ pub(super) struct Item<'a> {
     key: Option<Cow<'a, str>>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     key64: Option<Cow<'a, str>>,
-    // `null` is a value too.
+    // `null` is a valid value.
     #[serde(borrow, default, deserialize_with = "given")]
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<&'a RawValue>,
@@ -40,18 +40,18 @@ pub(super) struct Item<'a> {
     value64: Option<Cow<'a, str>>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     content_type: Option<Cow<'a, str>>,
-    /// Of listings only: the key ends with a lease.
+    /// The key's lease. Only listings have this field.
     #[serde(default, skip_serializing)]
     lease: Option<IgnoredAny>,
 }
 
 impl Item<'_> {
-    /// Whether the key ends with a lease.
+    /// Whether the key is attached to a lease.
     pub(super) fn is_leased(&self) -> bool {
         self.lease.is_some()
     }
 
-    /// Whether it is Caucus' own: of locks, elections, services.
+    /// Whether the key is internal to Caucus, such as a key of a lock, an election or a service.
     pub(super) fn is_internal(&self) -> bool {
         self.key.as_ref().is_some_and(|key| key.starts_with("/@"))
     }
@@ -63,27 +63,27 @@ fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&'de RawVa
     <&RawValue>::deserialize(deserializer).map(Some)
 }
 
-/// The rules that make keys of lines.
+/// The options that derive a key from a line.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Shape {
-    /// The field of the value that is the key; none: the line says key and value.
+    /// The field of the value that is the key; `None` if the line has separate key and value fields.
     pub(super) key_field: Option<String>,
-    /// Put in front of every key.
+    /// The prefix to prepend to every key.
     pub(super) prefix: String,
 }
 
-/// A line that can be sent.
+/// A parsed line that is ready to be sent.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Line {
-    /// Its number, from 1.
+    /// The line number, starting at 1.
     pub(super) number: u64,
-    /// Tells keys apart.
+    /// The identity of the key, for detecting duplicates.
     pub(super) key: String,
-    /// `{"put": {...}}`.
+    /// The batch operation, `{"put": {...}}`.
     pub(super) operation: String,
 }
 
-/// Reads a line.
+/// Parses a line.
 pub(super) fn parse(number: u64, text: &str, shape: &Shape) -> Result<Line, String> {
     let fields: HashMap<Cow<'_, str>, &RawValue> =
         serde_json::from_str(text).map_err(|error| no_object(text, &error))?;
@@ -110,13 +110,14 @@ pub(super) fn opens_document(text: &str) -> bool {
     text == "{" || text.starts_with('[') && is_incomplete()
 }
 
-/// Files of JSON that aren't lines of it are the common mistake.
+/// Explains a parse error. The common mistake is a JSON file that is not NDJSON.
 fn no_object(text: &str, error: &serde_json::Error) -> String {
     if text.starts_with('[') {
-        return "a line is an object, not a list: `jq -c '.[]' FILE` makes lines of one".to_owned();
+        return "each line must be an object, not a list: `jq -c '.[]' FILE` converts a list to lines".to_owned();
     }
     match error.is_eof() {
-        true => "the object isn't whole on its line: `jq -c . FILE` puts it there".to_owned(),
+        true => "the object is incomplete on its line: `jq -c . FILE` puts each object on one line"
+            .to_owned(),
         false => error.to_string(),
     }
 }
@@ -125,7 +126,7 @@ fn own_key(fields: &HashMap<Cow<'_, str>, &RawValue>, field: &str) -> Result<Str
     let key = fields
         .get(field)
         .and_then(|raw| serde_json::from_str(raw.get()).ok());
-    key.ok_or_else(|| format!("no field `{field}` with a string"))
+    key.ok_or_else(|| format!("the field `{field}` is missing or not a string"))
 }
 
 fn line(number: u64, mut item: Item<'_>, prefix: &str) -> Result<Line, String> {
@@ -137,14 +138,14 @@ fn line(number: u64, mut item: Item<'_>, prefix: &str) -> Result<Line, String> {
         }
         (None, Some(key64)) => {
             let key = STANDARD.decode(key64.as_bytes());
-            let key = key.map_err(|error| format!("`key64` is no base64: {error}"))?;
+            let key = key.map_err(|error| format!("`key64` is not valid base64: {error}"))?;
             let key = [prefix.as_bytes(), &key].concat();
             *key64 = STANDARD.encode(&key).into();
-            // The same key may stand in a line as text.
+            // Another line may have the same key as text.
             String::from_utf8(key).unwrap_or_else(|_| format!("\0{key64}"))
         }
         (Some(_), Some(_)) | (None, None) => {
-            return Err("needs one of `key` and `key64`".to_owned());
+            return Err("exactly one of `key` and `key64` is required".to_owned());
         }
     };
     let put = serde_json::to_string(&item).map_err(|error| error.to_string())?;
@@ -155,14 +156,14 @@ fn line(number: u64, mut item: Item<'_>, prefix: &str) -> Result<Line, String> {
     })
 }
 
-/// A page of a listing, as far as export needs it.
+/// The fields of a listing page that export needs.
 #[derive(Debug, Deserialize)]
 pub(super) struct Page<'a> {
     #[serde(borrow)]
     pub(super) items: Vec<Item<'a>>,
 }
 
-/// The line of one item of a listing, which `body` is.
+/// Formats one item of a listing as a line. `body` is the text of the page.
 pub(super) fn to_line(item: &mut Item<'_>, body: &str) -> String {
     if let Some(value) = item.value.map(RawValue::get) {
         let whole = with_edges(value, body);
@@ -170,11 +171,12 @@ pub(super) fn to_line(item: &mut Item<'_>, body: &str) -> String {
             item.value64 = Some(STANDARD.encode(whole).into());
         }
     }
-    let text = serde_json::to_string(item).expect("text and raw JSON");
+    let text = serde_json::to_string(item).expect("text and raw JSON serialize to JSON");
     format!("{}\n", one_line(&text))
 }
 
-/// A value with the white space around it: a file ends with a line break, and a listing has the value as it is.
+/// Returns a value with its surrounding whitespace. A stored file may end with a newline, and a listing embeds the
+/// value verbatim.
 fn with_edges<'a>(value: &str, body: &'a str) -> &'a str {
     let start = value.as_ptr() as usize - body.as_ptr() as usize;
     let end = start + value.len();
@@ -183,12 +185,13 @@ fn with_edges<'a>(value: &str, body: &'a str) -> &'a str {
     &body[before..after]
 }
 
-/// Of JSON and its bytes: the bytes, if they are the same value laid out. Else somebody has changed the JSON since.
+/// Chooses between `value` and `value64`. The bytes win if they are the same JSON in another layout; otherwise the JSON
+/// has been edited and wins.
 fn keep_one(item: &mut Item<'_>) -> Result<(), String> {
     let (Some(value), Some(value64)) = (item.value, &item.value64) else {
         return match item.value.is_some() || item.value64.is_some() {
             true => Ok(()),
-            false => Err("needs one of `value` and `value64`".to_owned()),
+            false => Err("one of `value` and `value64` is required".to_owned()),
         };
     };
     let bytes = STANDARD.decode(value64.as_bytes()).unwrap_or_default();
@@ -205,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_says_key_and_value() {
+    fn line_with_key_and_value_is_parsed() {
         let shape = Shape {
             prefix: "/p".to_owned(),
             ..Shape::default()
@@ -219,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_may_be_the_value() {
+    fn key_field_makes_the_line_the_value() {
         let shape = Shape {
             key_field: Some("id".to_owned()),
             prefix: "/x/".to_owned(),
@@ -231,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_lines_say_what_is_wrong() {
+    fn invalid_lines_have_helpful_errors() {
         for (text, word) in [
             ("{\"key\":\"a\"", "whole on its line"),
             ("[1]", "not a list"),
@@ -259,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn json_in_lines_is_on_one_and_stays_as_it_was() {
+    fn multi_line_json_is_exported_on_one_line_and_round_trips() {
         let value = "{\r\n \"n\": 1.10\n}\n";
         let body = format!(
             "{{\"items\":[{{\"key\":\"a\",\"value\":{value},\"content_type\":\"application/json\"}}]}}"
@@ -274,14 +277,14 @@ mod tests {
         let sent = |text: &str| parse(1, text.trim(), &Shape::default()).unwrap().operation;
         let put = written.replace("\"value\":{ \"n\": 1.10 },", "");
         assert_eq!(sent(&text), format!("{{\"put\":{}}}", put.trim()));
-        // Somebody has edited the export.
+        // The export has been edited.
         let put =
             "{\"put\":{\"key\":\"a\",\"value\":{\"n\": 2},\"content_type\":\"application/json\"}}";
         assert_eq!(sent(&text.replace("{ \"n\": 1.10 }", "{\"n\": 2}")), put);
     }
 
     #[test]
-    fn keys_in_base64_are_keys() {
+    fn base64_keys_are_decoded_and_prefixed() {
         let shape = Shape {
             prefix: "/p".to_owned(),
             ..Shape::default()

@@ -1,11 +1,11 @@
 //! `caucus kv`: keys and values from the command line.
 //!
-//! | file | does |
+//! | file | contents |
 //! |---|---|
 //! | `verbs` | put, get, del, list |
 //! | `lines` | the NDJSON that import reads and export writes (pure) |
-//! | `import` | many lines to many batches, with retries |
-//! | `export` | a listing, page by page, to lines |
+//! | `import` | writes lines in batches, with retries |
+//! | `export` | prints a paginated listing as lines |
 
 mod export;
 mod import;
@@ -24,9 +24,9 @@ pub enum Command {
     Get(verbs::GetArgs),
     /// Delete a key.
     Del(verbs::DelArgs),
-    /// Print a key's changes, newest first, as far as they are kept.
+    /// Print the retained history of a key, newest first.
     History(verbs::HistoryArgs),
-    /// Add to an integer.
+    /// Increment an integer value.
     Increment(verbs::IncrementArgs),
     /// Append to a value.
     Append(verbs::AppendArgs),
@@ -38,7 +38,7 @@ pub enum Command {
     Export(export::Args),
 }
 
-/// Does it.
+/// Runs `caucus kv`.
 pub(crate) async fn run(command: Command) -> Result<(), Fatal> {
     match command {
         Command::Put(args) => verbs::put(args).await,

@@ -1,4 +1,4 @@
-//! One key, or one listing.
+//! The commands for a single key or a listing.
 
 use std::io::IsTerminal;
 use std::path::Path;
@@ -17,11 +17,10 @@ use crate::text::read_bytes;
 
 /// Options of `caucus kv put`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  caucus kv put /config/limit 42 --json
-  caucus kv put /config/limit 43 --json --if-match 17      only if nobody has changed it since
-  caucus kv put /logo - --content-type image/png < logo.png")]
+#[command(
+    after_help = "Examples:\n  caucus kv put /config/limit 42 --json\n  caucus kv put /config/limit 43 --json --if-match \
+ 17      only if unchanged since revision 17\n  caucus kv put /logo - --content-type image/png < logo.png"
+)]
 pub struct PutArgs {
     /// The key.
     key: String,
@@ -29,19 +28,19 @@ pub struct PutArgs {
     /// The value; `-` reads it from standard input, byte for byte.
     value: String,
 
-    /// The value is JSON.
+    /// Store the value as JSON.
     #[arg(long, conflicts_with = "content_type")]
     json: bool,
 
-    /// Media type of the value.
+    /// The media type of the value.
     #[arg(long, default_value = "text/plain")]
     content_type: String,
 
-    /// Only if the key is at this revision.
+    /// The revision that the key must have for the write to apply.
     #[arg(long, value_name = "REVISION", conflicts_with = "if_absent")]
     if_match: Option<u64>,
 
-    /// Only if the key doesn't exist.
+    /// Write only if the key does not exist.
     #[arg(long)]
     if_absent: bool,
 
@@ -67,7 +66,7 @@ pub(super) async fn put(args: PutArgs) -> Result<(), Fatal> {
     args.target.print(&ask.body(value)).await
 }
 
-/// The bytes that are given, or standard input for `-`: bytes, which stay as they are.
+/// Returns the bytes of the argument, or the raw bytes of standard input for `-`.
 fn bytes_of(given: &str) -> Result<Vec<u8>, Fatal> {
     match given {
         "-" => read_bytes(Path::new(given)),
@@ -85,19 +84,19 @@ pub struct GetArgs {
     /// The key.
     key: String,
 
-    /// As it was then.
+    /// The revision to read at.
     #[arg(long)]
     revision: Option<u64>,
 
     #[command(flatten)]
     cluster: Cluster,
 
-    /// Print key, value, revisions and media type, instead of the bare value.
+    /// The format in which to print the key, value, revisions and media type instead of the raw value.
     #[arg(short, long, value_enum)]
     output: Option<Form>,
 }
 
-/// Prints a value as its bytes, or the whole answer.
+/// Prints the raw value or the whole response.
 pub(super) async fn get(args: GetArgs) -> Result<(), Fatal> {
     let endpoints = args.cluster.connect()?;
     let then = args.revision.map(|revision| format!("revision={revision}"));
@@ -124,7 +123,7 @@ pub struct DelArgs {
     /// The key.
     key: String,
 
-    /// Only if the key is at this revision.
+    /// The revision that the key must have for the delete to apply.
     #[arg(long, value_name = "REVISION")]
     if_match: Option<u64>,
 
@@ -148,11 +147,11 @@ pub struct HistoryArgs {
     /// The key.
     key: String,
 
-    /// Changes at most.
+    /// The maximum number of changes.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1000))]
     limit: u16,
 
-    /// Only changes before this revision.
+    /// The revision before which changes are listed.
     #[arg(long, value_name = "REVISION")]
     below: Option<u64>,
 
@@ -160,7 +159,7 @@ pub struct HistoryArgs {
     target: AskArgs,
 }
 
-/// Prints what happened to a key.
+/// Prints the history of a key.
 pub(super) async fn history(args: HistoryArgs) -> Result<(), Fatal> {
     let mut path = format!("{}/history?limit={}", key_path(&args.key), args.limit);
     if let Some(below) = args.below {
@@ -174,10 +173,10 @@ pub(super) async fn history(args: HistoryArgs) -> Result<(), Fatal> {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  caucus kv increment /visits --by 2")]
 pub struct IncrementArgs {
-    /// The key; one that isn't there counts from 0.
+    /// The key. A missing key starts at 0.
     key: String,
 
-    /// What is added.
+    /// The amount to add.
     #[arg(long, default_value_t = 1, allow_negative_numbers = true)]
     by: i64,
 
@@ -185,7 +184,7 @@ pub struct IncrementArgs {
     target: AskArgs,
 }
 
-/// Adds to an integer.
+/// Increments an integer value.
 pub(super) async fn increment(args: IncrementArgs) -> Result<(), Fatal> {
     let path = format!("{}/increment", key_path(&args.key));
     let body = serde_json::json!({ "by": args.by }).to_string();
@@ -197,10 +196,10 @@ pub(super) async fn increment(args: IncrementArgs) -> Result<(), Fatal> {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  caucus kv append /log/today 'it works'")]
 pub struct AppendArgs {
-    /// The key; one that isn't there begins empty.
+    /// The key. A missing key starts with an empty value.
     key: String,
 
-    /// What is appended; `-` reads it from standard input.
+    /// The data to append; `-` reads it from standard input.
     tail: String,
 
     #[command(flatten)]
@@ -217,32 +216,32 @@ pub(super) async fn append_to(args: AppendArgs) -> Result<(), Fatal> {
 
 /// Options of `caucus kv list`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  caucus kv list /config/
-  caucus kv list /config/ --delimiter / --keys-only       what lies directly below it")]
+#[command(
+    after_help = "Examples:\n  caucus kv list /config/\n  caucus kv list /config/ --delimiter / --keys-only       only \
+ the direct children"
+)]
 pub struct ListArgs {
-    /// Keys that begin so.
+    /// The prefix of the keys to list.
     #[arg(default_value = "")]
     prefix: String,
 
-    /// Keys at most; none: all of them.
+    /// The maximum number of keys. By default, all keys are listed.
     #[arg(long)]
     limit: Option<u64>,
 
-    /// Without values.
+    /// Omit the values.
     #[arg(long)]
     keys_only: bool,
 
-    /// As they were then, in all groups.
+    /// The revision at which all groups are read.
     #[arg(long, conflicts_with = "global")]
     revision: Option<u64>,
 
-    /// As they are now, in all groups at one revision.
+    /// Read all groups at one current revision.
     #[arg(long)]
     global: bool,
 
-    /// Keys that go on behind this after the prefix are shown as one prefix.
+    /// A delimiter. Keys that contain it after the prefix are collapsed into their common prefix.
     #[arg(long)]
     delimiter: Option<String>,
 
@@ -250,7 +249,7 @@ pub struct ListArgs {
     target: AskArgs,
 }
 
-/// Lists page after page, as one answer.
+/// Reads all pages and prints them as one response.
 pub(super) async fn list(args: ListArgs) -> Result<(), Fatal> {
     let endpoints = args.target.cluster.connect()?;
     let mut base = format!("/v1/kv?prefix={}", encoded(&args.prefix));
@@ -274,7 +273,7 @@ pub(super) async fn list(args: ListArgs) -> Result<(), Fatal> {
     args.target.output.print(&whole.end())
 }
 
-/// Pages as one answer: what they say of themselves once, their lists one behind the other.
+/// Merges pages into one response: lists are concatenated, and other fields keep their first value.
 #[derive(Default)]
 struct Whole(Vec<(String, Part)>);
 
@@ -324,7 +323,7 @@ mod tests {
     use crate::json::value_of;
 
     #[test]
-    fn pages_add_up() {
+    fn pages_are_merged() {
         let mut whole = Whole::default();
         for page in [
             r#"{"items":[{"v":1.10}],"prefixes":["a"],"revision":5,"cursor":"x"}"#,

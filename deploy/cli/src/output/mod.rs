@@ -1,5 +1,4 @@
-//! Answers on standard output: as a table for eyes, as JSON or YAML for programs. Values are shown as they were
-//! written.
+//! Prints responses to standard output, as a human-readable table or as JSON or YAML. Values are printed verbatim.
 
 mod table;
 mod yaml;
@@ -13,19 +12,19 @@ use crate::fatal::Fatal;
 use crate::json;
 pub(crate) use table::cell;
 
-/// Form of an answer.
+/// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Form {
-    /// Columns.
+    /// A human-readable table.
     Table,
-    /// As the API gave it.
+    /// JSON, as the API returns it.
     Json,
-    /// The same, in YAML.
+    /// The same data as YAML.
     Yaml,
 }
 
 impl Form {
-    /// Prints the answer; nothing if it is null.
+    /// Prints a response, or nothing if it is null.
     pub fn print(self, answer: &(impl Serialize + ?Sized)) -> Result<(), Fatal> {
         let answer = serde_json::value::to_raw_value(answer).map_err(Fatal::failed)?;
         match answer.get() {
@@ -34,7 +33,7 @@ impl Form {
         }
     }
 
-    /// The answer as it is printed.
+    /// Formats a response.
     pub fn text(self, answer: &RawValue) -> String {
         match self {
             Form::Table => table::text(answer),
@@ -43,8 +42,8 @@ impl Form {
         }
     }
 
-    /// One answer of many, with what keeps it apart from the next: a line of JSON, a document of YAML, a table with an
-    /// empty line behind it.
+    /// Formats one message of a stream with its separator: a line of JSON, a YAML document, or a table followed by an
+    /// empty line.
     pub(crate) fn message(self, answer: &RawValue) -> String {
         match self {
             Form::Table => table::text(answer) + "\n",
@@ -54,7 +53,7 @@ impl Form {
     }
 }
 
-/// Writes to standard output; a reader that has gone away (`| head`) ends the process quietly.
+/// Writes to standard output. A closed pipe (`| head`) ends the process without a message.
 pub fn print_bytes(bytes: &[u8]) -> Result<(), Fatal> {
     let mut out = io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {

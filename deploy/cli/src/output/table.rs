@@ -1,4 +1,4 @@
-//! Answers for eyes.
+//! Formats responses as human-readable tables.
 
 use std::fmt::Write as _;
 
@@ -9,7 +9,7 @@ use crate::json::{Shape, field, one_line, visible};
 /// The fields of one object.
 type Fields<'a> = [(String, &'a RawValue)];
 
-/// Plain fields first, a line each; then each list of objects as a table with its name.
+/// Formats a response: first the plain fields, one per line, and then each list of objects as a named table.
 pub(super) fn text(answer: &RawValue) -> String {
     match Shape::of(answer) {
         Shape::Object(mut fields) => {
@@ -93,7 +93,7 @@ fn aligned(lines: &[Vec<String>]) -> String {
     text
 }
 
-/// One value on one line. Control characters stay escaped: a value can't move the cursor.
+/// Formats a value on one line. Control characters stay escaped, so that a value cannot move the terminal's cursor.
 pub(crate) fn cell(value: &RawValue) -> String {
     match Shape::of(value) {
         Shape::Plain("null") => String::new(),
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_keeps_to_its_line() {
+    fn cell_stays_on_one_line() {
         for (value, shown) in [
             ("\"a\\u001b[2Jb\\n\"", "\"a\\u001b[2Jb\\n\""),
             ("\"\u{9b}2J\"", "\"\\u009b2J\""),

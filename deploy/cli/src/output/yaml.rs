@@ -1,5 +1,5 @@
-//! Answers as YAML. A number stands there as it was written, which no serializer does; text is left to one, as it knows
-//! what has to be quoted.
+//! Formats responses as YAML. Numbers are written verbatim, which no serializer does. Strings are left to a serializer,
+//! which knows the quoting rules.
 
 use std::collections::BTreeMap;
 
@@ -7,14 +7,14 @@ use serde_json::value::RawValue;
 
 use crate::json::{LEVELS_MAX, Shape, one_line};
 
-/// A document.
+/// Formats a value as a YAML document.
 pub(super) fn text(answer: &RawValue) -> String {
     let mut out = String::new();
     block(&mut out, answer, 0, 0);
     out
 }
 
-/// Writes a value whose first line has begun, `indent` columns in.
+/// Writes a value whose first line is already started at column `indent`.
 fn block(out: &mut String, value: &RawValue, indent: usize, level: usize) {
     let shape = Shape::of(value);
     if shape.is_leaf() || level == LEVELS_MAX {
@@ -42,12 +42,12 @@ fn block(out: &mut String, value: &RawValue, indent: usize, level: usize) {
                 block(out, item, indent + 2, level + 1);
             }
         }
-        // They are leaves.
+        // Scalars were handled as leaves above.
         Shape::Text(_) | Shape::Plain(_) => {}
     }
 }
 
-/// Writes the value of a field, behind its name.
+/// Writes the value of a field after its name.
 fn below(out: &mut String, value: &RawValue, indent: usize, level: usize) {
     let shape = Shape::of(value);
     if shape.is_leaf() || level == LEVELS_MAX {
@@ -56,7 +56,7 @@ fn below(out: &mut String, value: &RawValue, indent: usize, level: usize) {
         return;
     }
     let indent = match shape {
-        // The dashes of a list stand under the name.
+        // The dashes of a list are aligned with the field name.
         Shape::Array(_) => indent,
         Shape::Object(_) | Shape::Text(_) | Shape::Plain(_) => indent + 2,
     };
@@ -65,15 +65,15 @@ fn below(out: &mut String, value: &RawValue, indent: usize, level: usize) {
     block(out, value, indent, level);
 }
 
-/// Writes the rest of a line, and more lines if a text has some.
+/// Writes a leaf value, which ends the line. A multi-line string adds further lines.
 fn leaf(out: &mut String, value: &RawValue, shape: Shape<'_>, indent: usize) {
     let Shape::Text(text) = shape else {
-        // JSON on one line is YAML.
+        // Single-line JSON is valid YAML.
         out.push_str(&one_line(value.get()));
         out.push('\n');
         return;
     };
-    // Lines that begin with white space would need to say where they stand.
+    // A block scalar that starts with whitespace would need an indentation indicator.
     let options = serde_saphyr::ser_options! {
         prefer_block_scalars: !text.starts_with(char::is_whitespace),
     };
@@ -88,7 +88,7 @@ fn leaf(out: &mut String, value: &RawValue, shape: Shape<'_>, indent: usize) {
     }
 }
 
-/// A name as the serializer writes one.
+/// Formats a field name as the serializer does.
 fn key(name: &str) -> String {
     let written = serde_saphyr::to_string(&BTreeMap::from([(name, 0)])).ok();
     let key = written
@@ -105,7 +105,7 @@ mod tests {
     use crate::json::value_of;
 
     #[test]
-    fn numbers_and_order_stay_as_written() {
+    fn numbers_and_field_order_are_preserved() {
         let value = value_of(
             r#"{"b": 1.10, "a": [12e5, {"id": 12345678901234567890123, "l": [[1], []]}], "t": "1.10"}"#,
         );
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn yaml_is_read_back_as_it_was_written() {
+    fn yaml_round_trips() {
         let texts = [
             "a\nb",
             "a\n\nb\n\n\n",

@@ -3,25 +3,25 @@
 use super::{elections, leases, locks, services, topics};
 use crate::fatal::Fatal;
 
-/// Something that people coordinate with.
+/// The commands of the coordination recipes.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Grant leases, keep them alive, end them.
+    /// Grant, keep alive and revoke leases.
     #[command(subcommand)]
     Lease(leases::Command),
     /// Hold a lock while a command runs.
     Lock(locks::Args),
-    /// Lead while a command runs.
+    /// Campaign in an election and run a command as the leader.
     Elect(elections::Args),
-    /// Register instances of services and find them.
+    /// Register and discover service instances.
     #[command(subcommand)]
     Service(services::Command),
-    /// Publish messages and read them.
+    /// Publish and consume messages.
     #[command(subcommand)]
     Topic(topics::Command),
 }
 
-/// Executes a command. The exit code is 0, or that of a command that ran as long as something was held.
+/// Runs a recipe command. The exit code is 0, or that of the child command of `lock` or `elect`.
 pub(crate) async fn run(command: Command) -> Result<u8, Fatal> {
     match command {
         Command::Lease(command) => leases::run(command).await?,

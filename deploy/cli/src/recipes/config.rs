@@ -1,4 +1,4 @@
-//! `caucus config`: the configuration centre, and the configuration of a server.
+//! `caucus config`: the configuration store for applications, and the configuration of a server.
 
 use std::path::{Path, PathBuf};
 
@@ -13,15 +13,15 @@ use crate::fatal::Fatal;
 use crate::json::json_of;
 use crate::text;
 
-/// What to do with configuration.
+/// The subcommands of `caucus config`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// Show a value.
     #[command(after_help = "Example:\n  caucus config get app/limits --version 3")]
     Get {
-        /// Its path: `namespace/segment/…`.
+        /// The path of the value: `namespace/segment/…`.
         path: String,
-        /// A version that it had.
+        /// The version to show instead of the current one.
         #[arg(long)]
         version: Option<u64>,
         /// The cluster and the output format.
@@ -35,15 +35,16 @@ Examples:
   caucus config set app/nginx.conf --file nginx.conf
   caucus config set app/version 1.10 --if-version 3")]
     Set {
-        /// Its path.
+        /// The path of the value.
         path: String,
-        /// JSON if it is some, else text.
+        /// The value: JSON if it is valid JSON, and text otherwise.
         #[arg(required_unless_present = "file")]
         value: Option<String>,
-        /// Take the value from a file, or `-` for standard input. Text and JSON are kept as UTF-8, all else as it is.
+        /// A file with the value, or `-` for standard input. Text and JSON are stored as UTF-8, and other types
+        /// verbatim.
         #[arg(long, conflicts_with = "value")]
         file: Option<PathBuf>,
-        /// The media type of a file.
+        /// The media type of --file.
         #[arg(long, requires = "file", default_value = "text/plain")]
         content_type: String,
         /// The author, comment and precondition.
@@ -53,9 +54,9 @@ Examples:
         #[command(flatten)]
         target: Target,
     },
-    /// Remove a value; its versions stay.
+    /// Delete a value. Its versions are retained.
     Delete {
-        /// Its path.
+        /// The path of the value.
         path: String,
         /// The author, comment and precondition.
         #[command(flatten)]
@@ -64,14 +65,14 @@ Examples:
         #[command(flatten)]
         target: Target,
     },
-    /// Show all values below a path.
+    /// List all values below a path.
     List {
         /// The path.
         path: String,
-        /// At most so many, up to 1000 [default: 100].
+        /// The maximum number of values, up to 1000 [default: 100].
         #[arg(long, value_name = "N")]
         limit: Option<u64>,
-        /// Those after this path.
+        /// The path after which the listing starts.
         #[arg(long, value_name = "PATH")]
         after: Option<String>,
         /// The cluster and the output format.
@@ -80,36 +81,36 @@ Examples:
     },
     /// Show the versions of a value, newest first.
     History {
-        /// Its path.
+        /// The path of the value.
         path: String,
-        /// At most so many, up to 1000 [default: 100].
+        /// The maximum number of versions, up to 1000 [default: 100].
         #[arg(long, value_name = "N")]
         limit: Option<u64>,
         /// The cluster and the output format.
         #[command(flatten)]
         target: Target,
     },
-    /// Show what differs between two versions.
+    /// Show the differences between two versions.
     #[command(after_help = "Example:\n  caucus config diff app/limits 3 4")]
     Diff {
-        /// The path.
+        /// The path of the value.
         path: String,
-        /// The older one.
+        /// The older version.
         from: u64,
-        /// The newer one.
+        /// The newer version.
         to: u64,
         /// The cluster and the output format.
         #[command(flatten)]
         target: Target,
     },
-    /// Publish the value of an old version again.
+    /// Roll back a value by republishing an earlier version.
     #[command(
         after_help = "Example:\n  caucus config rollback app/limits 3 --comment 'as before the sale'"
     )]
     Rollback {
-        /// The path.
+        /// The path of the value.
         path: String,
-        /// The version.
+        /// The version to roll back to.
         version: u64,
         /// The author, comment and precondition.
         #[command(flatten)]
@@ -118,30 +119,31 @@ Examples:
         #[command(flatten)]
         target: Target,
     },
-    /// Publish several values at once, or none of them.
+    /// Publish several changes atomically.
     #[command(after_help = "\
 Example:
   echo '{\"set\": [{\"path\": \"app/a\", \"value\": 1}], \"delete\": [{\"path\": \"app/b\"}]}' | caucus config publish -")]
     Publish {
-        /// A file of JSON, or `-`: {"author", "comment", "set": [{"path", "value"}], "delete": [{"path"}]}.
+        /// A JSON file, or `-` for standard input: {"author", "comment", "set": [{"path", "value"}], "delete":
+        /// [{"path"}]}.
         file: PathBuf,
         /// The cluster and the output format.
         #[command(flatten)]
         target: Target,
     },
-    /// Show what holds when layers lie over each other, the last on top.
+    /// Show the result of merging layers. Later layers override earlier ones.
     #[command(after_help = "Example:\n  caucus config effective app/default app/europe app/host-7")]
     Effective {
-        /// Paths of the layers.
+        /// The paths of the layers.
         #[arg(required = true)]
         layers: Vec<String>,
         /// The cluster and the output format.
         #[command(flatten)]
         target: Target,
     },
-    /// Show a value, or all below a path, as they are and as they change.
+    /// Watch a value, or all values below a path: print the current state and then each change.
     Watch {
-        /// The path; with a `/` at the end all below it.
+        /// The path. A trailing `/` selects all values below it.
         path: String,
         /// The cluster and the output format.
         #[command(flatten)]
@@ -149,16 +151,16 @@ Example:
     },
 }
 
-/// Who publishes, and why.
+/// The author, comment and precondition of a change.
 #[derive(Debug, clap::Args)]
 pub struct By {
-    /// Who.
+    /// The author of the change.
     #[arg(long, env = "USER", default_value = "")]
     author: String,
-    /// Why.
+    /// A comment that explains the change.
     #[arg(long, default_value = "")]
     comment: String,
-    /// Only if it is at this version; 0: if there is no value.
+    /// The version that the value must have for the change to apply; 0 if it must not exist.
     #[arg(long, value_name = "VERSION")]
     if_version: Option<u64>,
 }
@@ -195,7 +197,7 @@ pub(crate) async fn run(command: Command) -> Result<(), Fatal> {
             let (value, content_type) = match (&value, &file) {
                 (_, Some(file)) => (of_file(file, &content_type)?, content_type.as_str()),
                 (Some(typed), None) => as_typed(typed),
-                (None, None) => return Err(Fatal::setup("a value or --file is wanted")),
+                (None, None) => return Err(Fatal::setup("a value or --file is required")),
             };
             let ask = Ask::new(Method::PUT, by.add(at(&path)).0);
             let ask = ask.header(CONTENT_TYPE, content_type)?.body(value);
@@ -224,7 +226,7 @@ pub(crate) async fn run(command: Command) -> Result<(), Fatal> {
     }
 }
 
-/// A value from a file: text as UTF-8, however it was saved, and all else as it is.
+/// Reads a value from a file. Text is converted to UTF-8, and other media types are read verbatim.
 fn of_file(file: &Path, content_type: &str) -> Result<Vec<u8>, Fatal> {
     match text::is_kept_as_text(content_type) {
         true => Ok(text::read(file)?.into_bytes()),
@@ -232,7 +234,7 @@ fn of_file(file: &Path, content_type: &str) -> Result<Vec<u8>, Fatal> {
     }
 }
 
-/// A value from the command line, and its media type.
+/// Returns the bytes and the media type of a command-line value.
 fn as_typed(typed: &str) -> (Vec<u8>, &'static str) {
     match json_of(typed) {
         // A string is text, with or without quotes.
@@ -244,7 +246,7 @@ fn as_typed(typed: &str) -> (Vec<u8>, &'static str) {
     }
 }
 
-/// Runs a command that only reads.
+/// Runs a read-only command.
 async fn look(command: Command) -> Result<(), Fatal> {
     let (path, target) = match command {
         Command::Get {
@@ -284,7 +286,7 @@ async fn look(command: Command) -> Result<(), Fatal> {
             let path = at(&path).flag("watch", true);
             return target.follow(&path.0, Some("revision")).await;
         }
-        // They are done where they are told from these.
+        // `run` handles these commands.
         Command::Set { .. }
         | Command::Delete { .. }
         | Command::Rollback { .. }

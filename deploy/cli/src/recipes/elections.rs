@@ -11,36 +11,35 @@ use crate::json::value_of;
 
 /// Options of `caucus elect`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "\
-The exit code is that of the command; 1: leadership is lost; 2: the command can't be started.
-Signals are passed on to the command. If it has not ended 5 seconds later, it is killed.
-
-Examples:
-  caucus elect scheduler --value \"$(hostname)\" -- ./scheduler
-  caucus elect scheduler --leader
-  caucus elect scheduler --observe")]
+#[command(
+    after_help = "The exit code is that of the command, 1 if leadership is lost, or 2 if the command cannot be \
+ started.\nSignals are forwarded to the command, which is killed if it has not exited 5 seconds \
+ later.\n\nExamples:\n  caucus elect scheduler --value \"$(hostname)\" -- ./scheduler\n  caucus elect \
+ scheduler --leader\n  caucus elect scheduler --observe"
+)]
 pub struct Args {
-    /// The election.
+    /// The name of the election.
     name: String,
 
-    /// What to run while it leads, with CAUCUS_ELECTION_KEY, CAUCUS_ELECTION_TOKEN and CAUCUS_ELECTION_LEASE in its
-    /// environment; it is ended when leadership is lost. Without one it leads until this process is told to end.
+    /// The command to run as the leader, with CAUCUS_ELECTION_KEY, CAUCUS_ELECTION_TOKEN and CAUCUS_ELECTION_LEASE in
+    /// its environment. The command is terminated if leadership is lost. Without a command, leadership is held until
+    /// this process receives a stop signal.
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<String>,
 
-    /// What is proclaimed: JSON if it is some, else text.
+    /// The value that the leader proclaims: JSON if it is valid JSON, and text otherwise.
     #[arg(long, default_value = "")]
     value: String,
 
-    /// How long it leads without a sign of life, in seconds.
+    /// The TTL of the leader's lease, in seconds.
     #[arg(long, default_value_t = 10, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     ttl: u64,
 
-    /// Show who leads.
+    /// Show the current leader.
     #[arg(long, conflicts_with_all = ["command", "observe"])]
     leader: bool,
 
-    /// Show who leads, as that changes.
+    /// Show the current leader and each leader change.
     #[arg(long, conflicts_with = "command")]
     observe: bool,
 
@@ -48,7 +47,7 @@ pub struct Args {
     target: Target,
 }
 
-/// The exit code: that of the command, or 1 if leadership was lost.
+/// Runs `caucus elect`. The exit code is that of the command, or 1 if leadership was lost.
 pub(super) async fn run(args: Args) -> Result<u8, Fatal> {
     let path = format!("/v1/elections/{}", encoded(&args.name));
     if args.leader {

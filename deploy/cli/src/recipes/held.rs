@@ -1,7 +1,7 @@
-//! A command that runs as long as something is held.
+//! Runs a child command while a lock or a leadership is held.
 //!
-//! It doesn't outlive what is held: signals to this process are passed on to it, and if this process is killed the
-//! system kills the command.
+//! The command does not outlive the hold: signals to this process are forwarded to it, and the kernel kills it if this
+//! process is killed.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -18,23 +18,23 @@ use super::request::Target;
 use crate::endpoints::Error;
 use crate::fatal::Fatal;
 
-/// A command that has to end gets so long to do it in good order.
+/// The grace period between signalling the command and killing it.
 const GRACE: Duration = Duration::from_secs(5);
 
 /// After a signal, an acquisition that is in flight has this long to complete, so that it can be released.
 const ACQUIRE_GRACE: Duration = Duration::from_secs(1);
 
-/// The end of a command.
+/// The reason that a hold ended.
 pub(super) enum Ended {
-    /// The command, with a code; or this process was told to end.
+    /// The command exited with this code, or this process received a stop signal.
     Done(u8),
-    /// The hold is lost.
+    /// The lock or leadership was lost.
     Lost,
 }
 
-/// A hold, as a command learns of it.
+/// A held lock or leadership, as passed to the command's environment.
 pub(super) struct Held<'a> {
-    /// In the names of variables.
+    /// The infix of the environment variable names, `LOCK` or `ELECTION`.
     pub(super) name: &'static str,
     pub(super) key: &'a str,
     pub(super) token: u64,
@@ -42,7 +42,7 @@ pub(super) struct Held<'a> {
 }
 
 impl Held<'_> {
-    /// Runs the command; without one, shows what is held until this process is told to end.
+    /// Runs the command. Without a command, prints the hold and waits for a stop signal.
     pub(super) async fn run(
         &self,
         command: &[String],
@@ -70,8 +70,9 @@ impl Held<'_> {
     }
 }
 
-/// Acquires a lock or a leadership. The signal handlers are installed first, so that no signal can end this process while
-/// it holds something. A signal during the acquisition releases whatever was granted, and then ends the process.
+/// Acquires a lock or a leadership. The signal handlers are installed first, so that no signal can terminate this
+/// process without a release. A signal during the acquisition releases anything that was granted, and then terminates
+/// the process.
 pub(super) async fn acquire<T>(
     acquisition: impl Future<Output = Result<T, Error>>,
     release: impl AsyncFnOnce(T) -> Result<(), Error>,
@@ -89,7 +90,8 @@ pub(super) async fn acquire<T>(
     terminate(signal)
 }
 
-/// Ends this process with the default action of a signal. A shell stops a loop only if its command ended this way.
+/// Terminates this process with the default action of a signal. A shell stops a loop only if its command ended this
+/// way.
 fn terminate(received: Signal) -> ! {
     unsafe extern "C" {
         fn signal(number: std::ffi::c_int, handler: usize) -> usize;
@@ -102,7 +104,7 @@ fn terminate(received: Signal) -> ! {
     std::process::exit(128 + received.as_raw())
 }
 
-/// Runs a command, or waits to be told to end, until that or until `lost`.
+/// Runs the command, or waits for a stop signal if there is none. Returns early if `lost` completes.
 async fn run(
     command: &[String],
     environment: &[(String, String)],
@@ -130,7 +132,8 @@ async fn run(
             }
             signal = signals.next() => {
                 let typed = signal == Signal::INT || signal == Signal::QUIT;
-                // What is typed at a terminal has reached the command already, and it may go on: a shell does.
+                // A signal from the terminal has already reached the command, which may choose to keep running, as a
+                // shell does.
                 if !(typed && is_in_foreground()) {
                     return Ok(Ended::Done(end(&mut child, signal, &mut signals).await));
                 }
@@ -153,7 +156,7 @@ fn start(
     let holder = getpid();
     let bind = move || {
         set_parent_process_death_signal(Some(Signal::KILL))?;
-        // It may have ended before it was asked for.
+        // The parent may have exited before the death signal was set.
         match getppid() == Some(holder) {
             true => Ok(()),
             false => Err(std::io::ErrorKind::BrokenPipe.into()),
@@ -164,20 +167,20 @@ fn start(
     command.spawn()
 }
 
-/// As a shell says it: 128 and the signal, if one has ended it.
+/// Returns the exit code as a shell reports it: 128 plus the signal number if a signal terminated the command.
 fn code(status: std::process::ExitStatus) -> u8 {
     use std::os::unix::process::ExitStatusExt as _;
     let code = status.code().or(status.signal().map(|signal| 128 + signal));
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
 }
 
-/// Tells a command to end, waits for it, and kills it if that takes too long. Further signals are passed on.
+/// Signals the command, waits for it, and kills it after the grace period. Further signals are forwarded.
 async fn end(child: &mut Child, mut signal: Signal, signals: &mut Signals) -> u8 {
     let until = Instant::now() + GRACE;
     loop {
         let pid = child.id().and_then(|pid| Pid::from_raw(pid as i32));
         if let Some(pid) = pid {
-            // It may have ended by itself.
+            // The command may have exited already.
             _ = kill_process(pid, signal);
         }
         tokio::select! {
@@ -191,7 +194,7 @@ async fn end(child: &mut Child, mut signal: Signal, signals: &mut Signals) -> u8
     }
 }
 
-/// Signals that tell this process to end.
+/// The signals that stop this process.
 pub(super) struct Signals {
     term: unix::Signal,
     int: unix::Signal,
@@ -203,7 +206,7 @@ impl Signals {
     fn listen() -> Result<Signals, Fatal> {
         let listen = |kind| unix::signal(kind).map_err(Fatal::failed);
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        // `nohup` has this process ignore them, and means the command too.
+        // `nohup` makes this process ignore these signals, and intends that for the command too.
         let unless_ignored = |kind: SignalKind| match is_ignored(&status, kind.as_raw_value()) {
             true => Ok(None),
             false => listen(kind).map(Some),
@@ -233,21 +236,21 @@ async fn heard(signal: Option<&mut unix::Signal>) {
     }
 }
 
-/// Whether a process ignores a signal, as `/proc/PID/status` says.
+/// Whether a process ignores a signal, according to `/proc/PID/status`.
 fn is_ignored(status: &str, signal: i32) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
     mask.is_some_and(|mask| mask >> (signal - 1) & 1 == 1)
 }
 
-/// Whether what is typed at the terminal reaches this process, and with it those that it has started.
+/// Whether this process is in the terminal's foreground group, so that terminal signals reach it and its children.
 fn is_in_foreground() -> bool {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     is_foreground(&stat)
 }
 
 fn is_foreground(stat: &str) -> bool {
-    // Behind the name: state, parent, group, session, terminal, the terminal's group.
+    // The fields after the name are: state, parent, process group, session, terminal, foreground group.
     let fields = stat.rsplit_once(") ").map_or("", |(_, fields)| fields);
     let fields: Vec<&str> = fields.split(' ').collect();
     fields.len() > 5 && fields[2] == fields[5]
@@ -258,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_system_says_what_is_ignored_and_who_is_in_front() {
+    fn ignored_signals_and_foreground_group_are_parsed() {
         let status = "Name:\tcaucus\nSigBlk:\t0000000000000000\nSigIgn:\t0000000000001001\n";
         assert!(is_ignored(status, 1) && is_ignored(status, 13));
         assert!(!is_ignored(status, 3) && !is_ignored("", 1));

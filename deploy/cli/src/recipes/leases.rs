@@ -13,56 +13,56 @@ use crate::fatal::Fatal;
 use crate::json::Object;
 use crate::output::{Form, print_bytes};
 
-/// The pause after a keepalive has failed at all endpoints.
+/// The backoff after a keepalive has failed at all endpoints.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// What to do with leases.
+/// The subcommands of `caucus lease`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Grant one.
+    /// Grant a lease.
     #[command(after_help = "Example:\n  caucus lease grant 60")]
     Grant {
-        /// How long it lives without a sign of life, in seconds.
+        /// The TTL in seconds.
         ttl: u64,
         /// The cluster and the output format.
         #[command(flatten)]
         target: Target,
     },
-    /// Show that one lives: once, or until this process is told to end.
+    /// Keep a lease alive until this process is stopped, or renew it once.
     #[command(after_help = "Example:\n  caucus lease keep-alive 7 --once")]
     KeepAlive {
-        /// Which.
+        /// The lease ID.
         lease: String,
-        /// Once.
+        /// Send one keepalive and exit.
         #[arg(long)]
         once: bool,
         /// The cluster and the output format.
         #[command(flatten)]
         target: Target,
     },
-    /// Show how much time it has, and its keys.
+    /// Show the remaining TTL and the keys of a lease.
     Show {
-        /// Which.
+        /// The lease ID.
         lease: String,
         /// The cluster and the output format.
         #[command(flatten)]
         target: Target,
     },
-    /// Show all of them.
+    /// List all leases.
     List {
-        /// At most so many.
+        /// The maximum number of leases.
         #[arg(long, value_name = "N")]
         limit: Option<u64>,
-        /// Those after this one.
+        /// The lease ID after which the listing starts.
         #[arg(long, value_name = "LEASE")]
         after: Option<String>,
         /// The cluster and the output format.
         #[command(flatten)]
         target: Target,
     },
-    /// End one with all its keys.
+    /// Revoke a lease and delete its keys.
     Revoke {
-        /// Which.
+        /// The lease ID.
         lease: String,
         /// The cluster and the output format.
         #[command(flatten)]
@@ -105,7 +105,7 @@ fn at(lease: &str) -> String {
     format!("/v1/leases/{}", encoded(lease))
 }
 
-/// Of an answer, when the next sign of life is due.
+/// The field of a keepalive response that determines when the next keepalive is due.
 #[derive(Deserialize)]
 struct Kept {
     #[serde(default)]

@@ -11,53 +11,52 @@ use crate::fatal::Fatal;
 
 /// Options of `caucus lock`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "\
-The exit code is that of the command; 1: the lock was not acquired or is lost; 2: the command can't be started.
-Signals are passed on to the command. If it has not ended 5 seconds later, it is killed.
-
-Examples:
-  caucus lock backup -- ./backup.sh
-  caucus lock backup --wait 0 -- ./backup.sh       only if nobody else holds it
-  caucus lock workers --permits 3 -- ./worker      at most three at a time
-  caucus lock backup --show")]
+#[command(
+    after_help = "The exit code is that of the command, 1 if the lock was not acquired or is lost, or 2 if the command \
+ cannot be started.\nSignals are forwarded to the command, which is killed if it has not exited 5 \
+ seconds later.\n\nExamples:\n  caucus lock backup -- ./backup.sh\n  caucus lock backup --wait 0 -- \
+ ./backup.sh       only if the lock is free\n  caucus lock workers --permits 3 -- ./worker      at most \
+ three at a time\n  caucus lock backup --show"
+)]
 pub struct Args {
-    /// The lock.
+    /// The name of the lock.
     name: String,
 
-    /// What to run while it is held, with CAUCUS_LOCK_KEY, CAUCUS_LOCK_TOKEN and CAUCUS_LOCK_LEASE in its environment;
-    /// it is ended if the lock is lost. Without one it is held until this process is told to end.
+    /// The command to run while the lock is held, with CAUCUS_LOCK_KEY, CAUCUS_LOCK_TOKEN and CAUCUS_LOCK_LEASE in its
+    /// environment. The command is terminated if the lock is lost. Without a command, the lock is held until this
+    /// process receives a stop signal.
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<String>,
 
-    /// How long it is held without a sign of life, in seconds.
+    /// The TTL of the holder's lease, in seconds.
     #[arg(long, default_value_t = 30, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     ttl: u64,
 
-    /// How long to wait for it, in seconds; 0: not at all.
+    /// The maximum time to wait for the lock, in seconds; 0 does not wait.
     #[arg(long, default_value_t = 3600.0, value_name = "SECONDS")]
     wait: f64,
 
-    /// Together with other readers.
+    /// Acquire a read lock, which is shared with other readers.
     #[arg(long, conflicts_with_all = ["write", "permits"])]
     read: bool,
 
-    /// Without readers and other writers.
+    /// Acquire a write lock, which excludes readers and other writers.
     #[arg(long, conflicts_with = "permits")]
     write: bool,
 
-    /// As one of so many.
+    /// The number of permits, to use the lock as a semaphore.
     #[arg(long, value_name = "N")]
     permits: Option<u32>,
 
-    /// A note about who holds it.
+    /// A note that identifies the holder.
     #[arg(long, default_value = "")]
     owner: String,
 
-    /// Show who holds it and who waits.
+    /// Show the holders and waiters of the lock.
     #[arg(long, conflicts_with_all = ["command", "force"])]
     show: bool,
 
-    /// Take it from the holder with this lease; `--show` says which.
+    /// The lease of a holder whose lock to release by force; `--show` lists the leases.
     #[arg(long, value_name = "LEASE", conflicts_with = "command")]
     force: Option<String>,
 
@@ -65,7 +64,7 @@ pub struct Args {
     target: Target,
 }
 
-/// The exit code: that of the command, or 1 if the lock was lost.
+/// Runs `caucus lock`. The exit code is that of the command, or 1 if the lock was lost.
 pub(super) async fn run(args: Args) -> Result<u8, Fatal> {
     let path = format!("/v1/locks/{}", encoded(&args.name));
     if args.show {
@@ -79,7 +78,7 @@ pub(super) async fn run(args: Args) -> Result<u8, Fatal> {
         return Ok(0);
     }
     let wait = Duration::try_from_secs_f64(args.wait);
-    let wait = wait.map_err(|_| Fatal::setup("--wait is a number of seconds from 0"))?;
+    let wait = wait.map_err(|_| Fatal::setup("--wait must be a non-negative number of seconds"))?;
     let mut request = args.target.cluster.client()?.lock(&args.name);
     request = request
         .ttl(Duration::from_secs(args.ttl))
@@ -105,7 +104,7 @@ pub(super) async fn run(args: Args) -> Result<u8, Fatal> {
             lock.release().await?;
             Ok(code)
         }
-        // Nobody would hold it until its time is over.
+        // Release the lock, which would otherwise stay held until its TTL expires.
         Err(error) => {
             _ = lock.release().await;
             Err(error)

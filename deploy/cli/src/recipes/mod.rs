@@ -1,8 +1,8 @@
-//! Recipes on the command line: a file for each recipe, named as in the router.
+//! The commands for recipes. Each recipe has one file, with the same name as in the router.
 //!
 //! ```text
-//!  lock, elect ── guard of the SDK ── a command that runs as long as it is held
-//!  all else    ── one request ── its answer, as it was written
+//!  lock, elect ── an SDK guard ── a child command that runs while the guard is held
+//!  all others  ── one request ── its response, verbatim
 //! ```
 
 mod command;

@@ -1,4 +1,4 @@
-//! Requests of the command line, and how their answers are shown.
+//! Sends the requests of the recipe commands and prints their responses.
 
 use hyper::Method;
 use serde_json::value::RawValue;
@@ -8,25 +8,25 @@ use crate::fatal::Fatal;
 use crate::output::{Form, print_bytes};
 use crate::stream::Messages;
 
-/// Before a stream that ended is asked for again.
+/// The delay before a closed stream is reopened.
 const PAUSE: std::time::Duration = std::time::Duration::from_millis(200);
 
-/// The cluster that a command asks, and the form of the answer.
+/// The cluster to connect to and the output format.
 #[derive(Debug, clap::Args)]
 pub struct Target {
     #[command(flatten)]
     pub(super) cluster: Cluster,
 
-    /// Form of the answer.
+    /// The output format.
     #[arg(short, long, value_enum, default_value = "json")]
     pub(super) output: Form,
 }
 
-/// A request as it is written on the command line.
+/// A request built from the command line.
 pub(super) struct Request {
     method: Method,
     path: String,
-    /// JSON; none of it if there is none.
+    /// The JSON body, if any.
     body: Option<Box<RawValue>>,
 }
 
@@ -58,14 +58,14 @@ impl Request {
 }
 
 impl Target {
-    /// Sends one request and prints the answer.
+    /// Sends one request and prints the response.
     pub(super) async fn ask(&self, request: Request) -> Result<(), Fatal> {
         let endpoints = self.cluster.connect()?;
         let answer = endpoints.send_for_text(&request.ask()).await?;
         self.output.print(&answer)
     }
 
-    /// A change under a name of its own, so that it may be sent again.
+    /// Sends a write with a unique idempotency key, so that it can be retried safely.
     pub(super) async fn change(&self, request: Request) -> Result<(), Fatal> {
         self.change_by(request.ask()).await
     }
@@ -75,8 +75,8 @@ impl Target {
         self.output.print(&answer)
     }
 
-    /// Prints the messages of a stream until it is stopped or can't go on. `id`: which field of a message says where to
-    /// go on, if one does.
+    /// Prints the messages of a stream until it is interrupted or gets a non-retryable error. `id` names the message
+    /// field that holds the resume position, if there is one.
     pub(super) async fn follow(&self, path: &str, id: Option<&str>) -> Result<(), Fatal> {
         let endpoints = self.cluster.connect()?;
         let mut last = None;
@@ -103,7 +103,7 @@ impl Target {
         let mut messages = Messages::open(endpoints, path, *last).await?;
         while let Some(message) = messages.next().await? {
             if print_bytes(self.output.message(&message.text).as_bytes()).is_err() {
-                // Nobody reads any more.
+                // Standard output is closed.
                 std::process::exit(0);
             }
             if let Some(id) = id {
@@ -114,7 +114,7 @@ impl Target {
     }
 }
 
-/// Parameters of a path.
+/// A path with query parameters.
 pub(super) struct Query(pub(super) String);
 
 impl Query {

@@ -8,18 +8,18 @@ use super::request::{Query, Request, Target};
 use crate::fatal::Fatal;
 use crate::json::{Object, value_of};
 
-/// What to do with services.
+/// The subcommands of `caucus service`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Show the services, or the instances of one.
+    /// List all services, or the instances of one service.
     #[command(after_help = "Example:\n  caucus service list web --healthy")]
     List {
-        /// The service.
+        /// The service name.
         service: Option<String>,
-        /// Only instances that aren't critical.
+        /// List only instances that are not critical.
         #[arg(long)]
         healthy: bool,
-        /// Only instances with this tag.
+        /// The tag that listed instances must have.
         #[arg(long)]
         tag: Option<String>,
         /// The cluster and the output format.
@@ -28,39 +28,39 @@ pub enum Command {
     },
     /// Register an instance.
     Register(Box<Register>),
-    /// Show that an instance lives, and how it is.
+    /// Send a heartbeat with the health status of an instance.
     #[command(after_help = "\
 Example:
   caucus service heartbeat web two --status warning --note 'disk 90 % full'")]
     Heartbeat {
-        /// The service.
+        /// The service name.
         service: String,
-        /// The instance.
+        /// The instance ID.
         id: String,
-        /// How it is.
+        /// The health status.
         #[arg(long, default_value = "passing", value_parser = ["passing", "warning", "critical"])]
         status: String,
-        /// Why.
+        /// A note that explains the status.
         #[arg(long, default_value = "")]
         note: String,
         /// The cluster and the output format.
         #[command(flatten)]
         target: Target,
     },
-    /// Remove an instance.
+    /// Deregister an instance.
     Deregister {
-        /// The service.
+        /// The service name.
         service: String,
-        /// The instance.
+        /// The instance ID.
         id: String,
         /// The cluster and the output format.
         #[command(flatten)]
         target: Target,
     },
-    /// Show all instances as they are and at each change.
+    /// Watch a service: print all instances now and after each change.
     #[command(after_help = "Example:\n  caucus service watch web")]
     Watch {
-        /// The service.
+        /// The service name.
         service: String,
         /// The cluster and the output format.
         #[command(flatten)]
@@ -76,35 +76,35 @@ Examples:
   caucus service register web two --address 10.0.0.8 --port 80 --ttl 30    then: caucus service heartbeat web two
   caucus service register db one --address 10.0.0.9 --port 5432 --tcp 5432 --metadata '{\"version\": 17.10}'")]
 pub struct Register {
-    /// The service.
+    /// The service name.
     service: String,
-    /// The instance.
+    /// The instance ID.
     id: String,
-    /// Where it is: a host name or an IP address, without a port.
+    /// The host name or IP address of the instance, without a port.
     #[arg(long)]
     address: String,
-    /// Its port.
+    /// The port of the instance.
     #[arg(long)]
     port: u16,
-    /// What it can be chosen by.
+    /// A tag by which clients can filter instances; can be repeated.
     #[arg(long = "tag", value_name = "TAG")]
     tags: Vec<String>,
-    /// What else others shall know: JSON, kept as it is written.
+    /// Additional metadata in JSON, stored verbatim.
     #[arg(long, value_name = "JSON")]
     metadata: Option<String>,
-    /// After so many seconds without a heartbeat it is critical.
+    /// The time without a heartbeat after which the instance becomes critical, in seconds.
     #[arg(long, value_name = "SECONDS", conflicts_with_all = ["http", "tcp"])]
     ttl: Option<u64>,
-    /// After so many seconds of being critical it is removed.
+    /// The time in the critical state after which the instance is deregistered, in seconds.
     #[arg(long, value_name = "SECONDS")]
     critical_after: Option<u64>,
-    /// Let the nodes ask its port for this path, and take an answer of 200 to 299 for health.
+    /// The path for an HTTP health check of the instance's port. A status of 200 to 299 is healthy.
     #[arg(long, value_name = "PATH", conflicts_with = "tcp")]
     http: Option<String>,
-    /// Let the nodes connect to this port.
+    /// The port for a TCP health check.
     #[arg(long, value_name = "PORT")]
     tcp: Option<u16>,
-    /// Seconds between two checks.
+    /// The interval between health checks, in seconds.
     #[arg(long, default_value_t = 10, value_name = "SECONDS")]
     interval: u64,
     #[command(flatten)]

@@ -11,15 +11,15 @@ use crate::fatal::Fatal;
 use crate::json::{Object, value_of};
 use crate::text;
 
-/// Messages of one publication.
+/// The maximum number of messages in one publish request.
 const MESSAGES_MAX: usize = 1000;
 
-/// What to do with topics.
+/// The subcommands of `caucus topic`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Show the topics, or how one stands.
+    /// List all topics, or show the state of one topic.
     List {
-        /// The topic.
+        /// The topic name.
         topic: Option<String>,
         /// The cluster and the output format.
         #[command(flatten)]
@@ -31,103 +31,103 @@ Examples:
   caucus topic publish orders '{\"id\": 7, \"total\": 12.50}' --key customer-3
   journalctl -o json -n 100 | caucus topic publish log --lines -")]
     Publish {
-        /// The topic.
+        /// The topic name.
         topic: String,
-        /// The messages: JSON if it is some, else text.
+        /// The messages. Each is JSON if it is valid JSON, and text otherwise.
         #[arg(required_unless_present = "lines")]
         messages: Vec<String>,
-        /// A message for each line of a file, or `-` for standard input; empty lines are skipped.
+        /// A file with one message per line, or `-` for standard input. Empty lines are skipped.
         #[arg(long, conflicts_with = "messages")]
         lines: Option<PathBuf>,
-        /// What they are about.
+        /// The key of the messages.
         #[arg(long, default_value = "")]
         key: String,
         /// The cluster and the output format.
         #[command(flatten)]
         target: Target,
     },
-    /// Show messages as they come.
+    /// Subscribe to a topic and print its messages as they arrive.
     #[command(after_help = "\
 Examples:
   caucus topic subscribe orders --from first
   caucus topic subscribe orders --consumer billing --key customer-3")]
     Subscribe {
-        /// The topic.
+        /// The topic name.
         topic: String,
-        /// `first`, `last` or an offset.
+        /// The start position: `first`, `last` or an offset.
         #[arg(long, default_value = "last")]
         from: String,
-        /// Those after what this durable consumer has acknowledged.
+        /// A durable consumer. The subscription starts after its last acknowledged message.
         #[arg(long, conflicts_with = "from")]
         consumer: Option<String>,
-        /// Only messages with this key.
+        /// The key that messages must have.
         #[arg(long)]
         key: Option<String>,
         /// The cluster and the output format.
         #[command(flatten)]
         target: Target,
     },
-    /// Say what is kept.
+    /// Set the retention limits of a topic.
     #[command(after_help = "Example:\n  caucus topic keep log --messages 100000 --age 86400")]
     Keep {
-        /// The topic.
+        /// The topic name.
         topic: String,
-        /// So many messages.
+        /// The maximum number of messages to retain.
         #[arg(long, value_name = "N")]
         messages: Option<u64>,
-        /// So many bytes.
+        /// The maximum number of bytes to retain.
         #[arg(long, value_name = "N")]
         bytes: Option<u64>,
-        /// So many seconds.
+        /// The maximum age of retained messages, in seconds.
         #[arg(long, value_name = "SECONDS")]
         age: Option<u64>,
         /// The cluster and the output format.
         #[command(flatten)]
         target: Target,
     },
-    /// Remove a topic with its consumers.
+    /// Delete a topic and its consumers.
     Delete {
-        /// The topic.
+        /// The topic name.
         topic: String,
         /// The cluster and the output format.
         #[command(flatten)]
         target: Target,
     },
-    /// Show the durable consumers of a topic, or make one.
+    /// List the durable consumers of a topic, or create one.
     #[command(after_help = "Example:\n  caucus topic consumer orders billing --shared")]
     Consumer {
-        /// The topic.
+        /// The topic name.
         topic: String,
-        /// The consumer to make.
+        /// The name of the consumer to create.
         name: Option<String>,
-        /// Where it begins: `first`, `last` or an offset.
+        /// The start position: `first`, `last` or an offset.
         #[arg(long, default_value = "first")]
         from: String,
-        /// Its messages are shared by those who fetch.
+        /// Distribute the consumer's messages among the members that fetch them.
         #[arg(long)]
         shared: bool,
         /// The cluster and the output format.
         #[command(flatten)]
         target: Target,
     },
-    /// Take messages as a member of a shared consumer.
+    /// Fetch messages as a member of a shared consumer.
     #[command(after_help = "\
 Example:
   caucus topic consumer orders billing --shared
   caucus topic fetch orders billing --member worker-1 --count 10
   caucus topic ack orders billing 0 --to 9")]
     Fetch {
-        /// The topic.
+        /// The topic name.
         topic: String,
-        /// The consumer.
+        /// The consumer name.
         name: String,
-        /// The member.
+        /// The member name.
         #[arg(long)]
         member: String,
-        /// At most so many.
+        /// The maximum number of messages.
         #[arg(long, default_value_t = 1, value_name = "N")]
         count: u64,
-        /// Seconds until others get what isn't acknowledged.
+        /// The visibility timeout in seconds, after which unacknowledged messages are redelivered.
         #[arg(long, default_value_t = 30.0, value_name = "SECONDS")]
         visible: f64,
         /// The cluster and the output format.
@@ -136,13 +136,13 @@ Example:
     },
     /// Acknowledge messages.
     Ack {
-        /// The topic.
+        /// The topic name.
         topic: String,
-        /// The consumer.
+        /// The consumer name.
         name: String,
-        /// The offset.
+        /// The offset to acknowledge.
         offset: u64,
-        /// Of a shared consumer: all from there to this offset.
+        /// For a shared consumer: the last offset of the range to acknowledge.
         #[arg(long, value_name = "OFFSET")]
         to: Option<u64>,
         /// The cluster and the output format.
@@ -155,7 +155,7 @@ fn at(topic: &str) -> String {
     format!("/v1/topics/{}", encoded(topic))
 }
 
-/// A durable consumer.
+/// Returns the path of a durable consumer.
 fn of(topic: &str, name: &str) -> String {
     format!("{}/consumers/{}", at(topic), encoded(name))
 }

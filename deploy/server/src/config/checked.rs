@@ -1,4 +1,4 @@
-//! A configuration that has been checked.
+//! A validated configuration.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use super::{Config, Role};
 
-/// A configuration whose values make sense together. Only [`Config::validate`] makes one; reads like a
-/// [`Config`], and answers what follows from its fields.
+/// A configuration whose values are consistent. Only [`Config::validate`] creates one. It dereferences to a `Config`
+/// and provides the derived values.
 #[derive(Debug, Clone)]
 pub(crate) struct Checked(Config);
 
@@ -17,7 +17,7 @@ impl Checked {
         Checked(config)
     }
 
-    /// The configured number of the node; none if the cluster assigns it.
+    /// Returns the configured node ID, or `None` if the cluster assigns it.
     pub(crate) fn node_id(&self) -> Option<NonZeroU32> {
         NonZeroU32::new(self.node.id)
     }
@@ -44,12 +44,12 @@ impl Checked {
         self.listen.probes.parse().ok()
     }
 
-    /// Where ZooKeeper's clients are served, if anywhere.
+    /// The address of the ZooKeeper port, if there is one.
     pub(crate) fn zookeeper(&self) -> Option<SocketAddr> {
         self.listen.zookeeper.parse().ok()
     }
 
-    /// Data groups of a new cluster.
+    /// The number of data groups of a new cluster.
     pub(crate) fn groups(&self) -> u32 {
         self.cluster.groups_wanted(self.node.threads_wanted())
     }
@@ -62,18 +62,18 @@ impl Checked {
             .iter()
             .map(|member| &member.peer);
         match self.node_id() {
-            // A node that joins has a file without the list; what it has is the reference's.
+            // A joining node's file does not set the member list, so the list is only the reference default.
             None => self.cluster.seeds.clone(),
             Some(_) => members.chain(&self.cluster.seeds).cloned().collect(),
         }
     }
 
-    /// Deadline of a client's request.
+    /// The timeout of a client request.
     pub(crate) fn request_timeout(&self) -> Duration {
         Duration::from_millis(self.http.request_timeout_ms)
     }
 
-    /// The time that a stopping node gives to requests under way.
+    /// The grace period for requests in flight when the node stops.
     pub(crate) fn shutdown_timeout(&self) -> Duration {
         Duration::from_millis(self.http.shutdown_timeout_ms)
     }

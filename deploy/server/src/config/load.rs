@@ -1,4 +1,4 @@
-//! Laying the sources of a configuration over each other.
+//! Loads and merges the sources of a configuration.
 
 mod environment;
 
@@ -10,49 +10,49 @@ use toml::{Table, Value};
 use self::environment::Meaning;
 use super::{Checked, Config, REFERENCE};
 
-/// A reason not to use a configuration. Always one line.
+/// An error in a configuration. The message is always one line.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    /// The file can't be read.
+    /// The file cannot be read.
     #[error("cannot read configuration {path}: {cause}")]
     Read {
         /// The file.
         path: String,
-        /// The system's error.
+        /// The underlying I/O error.
         cause: std::io::Error,
     },
-    /// A source isn't TOML.
+    /// A source is not valid TOML.
     #[error("{source_name}: {message}")]
     Syntax {
-        /// The source that has it.
+        /// The name of the source.
         source_name: String,
-        /// The fault, without line breaks.
+        /// The error message, without line breaks.
         message: String,
     },
-    /// A field that doesn't exist.
+    /// A field does not exist.
     #[error("{source_name}: unknown field `{field}`{hint}")]
     Unknown {
-        /// The source that has it.
+        /// The name of the source.
         source_name: String,
-        /// Its full name.
+        /// The full name of the field.
         field: String,
-        /// A guess at what was meant.
+        /// A suggestion for the intended name.
         hint: String,
     },
-    /// A value of the wrong type.
+    /// A value has the wrong type.
     #[error("{source_name}: {message}")]
     Type {
-        /// The source that has it.
+        /// The name of the source.
         source_name: String,
-        /// The fault, without line breaks.
+        /// The error message, without line breaks.
         message: String,
     },
-    /// Values that make no sense together.
+    /// Values are out of range or inconsistent.
     #[error("configuration: {0}")]
     Invalid(String),
 }
 
-/// The sources of a configuration, the later above the earlier.
+/// The merged sources of a configuration. Later sources override earlier ones.
 #[derive(Debug)]
 pub(crate) struct Layers {
     merged: Table,
@@ -61,25 +61,25 @@ pub(crate) struct Layers {
 }
 
 impl Layers {
-    /// Only the defaults.
+    /// Starts with only the defaults.
     pub(crate) fn reference() -> Self {
         Layers {
             merged: REFERENCE
                 .parse()
-                .expect("the reference configuration is tested"),
+                .expect("the reference configuration is valid"),
             warnings: Vec::new(),
         }
     }
 
-    /// A whole configuration as the lowest layer.
+    /// Starts with a complete configuration as the lowest layer.
     pub(crate) fn of(config: Config) -> Self {
         Layers {
-            merged: Table::try_from(config).expect("every field has a TOML form"),
+            merged: Table::try_from(config).expect("every field serializes to TOML"),
             warnings: Vec::new(),
         }
     }
 
-    /// Lays a file over what is there.
+    /// Merges a file over the existing layers.
     pub(crate) fn file(self, path: &Path) -> Result<Self, Error> {
         let source_name = path.display().to_string();
         let bytes = std::fs::read(path).map_err(|cause| Error::Read {
@@ -97,8 +97,8 @@ impl Layers {
         self.over(table, &source_name)
     }
 
-    /// Lays `CAUCUS_<SECTION>_<FIELD>` variables over what is there. Other variables with the prefix cause a warning,
-    /// unless they belong to the command line (`CAUCUS_ENDPOINTS`) or Kubernetes sets them for a Service.
+    /// Merges the `CAUCUS_<SECTION>_<FIELD>` variables over the existing layers. Other variables with the prefix cause
+    /// a warning, unless they belong to the command line (`CAUCUS_ENDPOINTS`) or Kubernetes sets them for a Service.
     pub(crate) fn environment(
         mut self,
         variables: impl IntoIterator<Item = (String, String)>,
@@ -131,7 +131,7 @@ impl Layers {
         Ok(layers)
     }
 
-    /// The checked configuration, and warnings about inputs that have no effect or a surprising one.
+    /// Returns the validated configuration, and warnings about inputs that have no effect or a surprising one.
     pub(crate) fn check_with_warnings(mut self) -> Result<(Checked, Vec<String>), Error> {
         let mut warnings = std::mem::take(&mut self.warnings);
         let checked = self.check()?;
@@ -139,7 +139,7 @@ impl Layers {
         Ok((checked, warnings))
     }
 
-    /// Lays one `section.field=value` over what is there.
+    /// Merges one `section.field=value` assignment over the existing layers.
     pub(crate) fn assignment(self, assignment: &str) -> Result<Self, Error> {
         let Some((field, text)) = assignment.split_once('=') else {
             return Err(Error::Syntax {
@@ -150,7 +150,7 @@ impl Layers {
         self.set(field.trim(), text.trim(), &format!("--set {assignment}"))
     }
 
-    /// Lays one field over what is there; `text` is TOML, a bare word counts as a string.
+    /// Sets one field. `text` is a TOML value, and a bare word counts as a string.
     pub(crate) fn set(self, field: &str, text: &str, source_name: &str) -> Result<Self, Error> {
         let unknown = || Error::Unknown {
             source_name: source_name.to_owned(),
@@ -165,12 +165,12 @@ impl Layers {
         self.over(table, source_name)
     }
 
-    /// The whole, checked.
+    /// Returns the merged and validated configuration.
     pub(crate) fn check(self) -> Result<Checked, Error> {
         self.read()?.validate().map_err(Error::Invalid)
     }
 
-    /// The whole, whether or not its values make sense together.
+    /// Returns the merged configuration without validating it.
     pub(crate) fn read(self) -> Result<Config, Error> {
         self.merged.try_into().map_err(|error| Error::Type {
             source_name: "configuration".to_owned(),
@@ -226,7 +226,7 @@ impl Config {
     }
 }
 
-/// The file of `--config`, if any, then the environment.
+/// Returns the defaults, overridden by the `--config` file, if any, and then by the environment.
 pub(crate) fn surroundings(file: Option<&Path>) -> Result<Layers, Error> {
     let layers = match file {
         Some(path) => Layers::reference().file(path)?,
@@ -249,7 +249,7 @@ pub(crate) fn surroundings(file: Option<&Path>) -> Result<Layers, Error> {
 }
 
 fn read_value(text: &str, current: Option<&Value>) -> Value {
-    // A field that is a string takes any text as it is: `--set node.name=42` is a name.
+    // A string field takes any text verbatim: `--set node.name=42` sets a name.
     let quoted = text.starts_with('"') || text.starts_with('\'');
     if matches!(current, Some(Value::String(_))) && !quoted {
         return Value::String(text.to_owned());
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn later_layers_win() {
+    fn later_layers_take_precedence() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("caucus.toml");
         std::fs::write(&path, "[node]\nid = 1\nzone = \"a\"\nname = \"x\"\n").unwrap();
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_may_be_bare() {
+    fn lists_may_omit_brackets_and_quotes() {
         let config = with(&["cluster.seeds=a:1, b:2"]).unwrap();
         assert_eq!(config.cluster.seeds, ["a:1", "b:2"]);
         let config = with(&["cluster.seeds=[\"a:1\"]"]).unwrap();
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_may_be_saved_in_any_editor() {
+    fn files_are_read_as_utf8_or_utf16() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("caucus.toml");
         let text = "\u{feff}# Zürich\r\n[node]\r\nid = 1\r\nname = \"zh\"\r\n";

@@ -1,4 +1,4 @@
-//! The memory that the process may use, and the cache sizes that follow from it.
+//! The memory available to the process, and the cache sizes derived from it.
 
 use std::path::{Path, PathBuf};
 
@@ -26,7 +26,7 @@ pub(crate) struct MemoryPlan {
 }
 
 impl Config {
-    /// The plan for this machine.
+    /// Returns the memory plan for this machine.
     pub(crate) fn memory_plan(&self) -> MemoryPlan {
         plan(&self.storage, self.node.memory_bytes, detect(&read_file))
     }
@@ -38,7 +38,7 @@ pub(crate) fn memory_share(nodes: u32) -> u64 {
     (total / u64::from(nodes) / MIB * MIB).max(BYTES_MIN)
 }
 
-/// `cap`: `node.memory_bytes`. Explicit sizes are used as they are.
+/// Computes the plan. `cap` is `node.memory_bytes`. Explicit sizes are used unchanged.
 fn plan(storage: &Storage, cap: u64, detected: Option<u64>) -> MemoryPlan {
     let limits = detected.into_iter().chain((cap > 0).then_some(cap));
     let memory_bytes = limits.min().unwrap_or(FALLBACK_BYTES).max(BYTES_MIN);

@@ -1,16 +1,15 @@
 //! The configuration of a node.
 //!
-//! `deploy/config/caucus.toml` is compiled in and is the default: there is no second place for one.
-//! On top of it come the file named by `--config`, the environment and flags, each as a TOML table;
-//! the result is read into [`Config`], and [`Config::validate`] turns that into [`Checked`], which is
-//! all that a node gets to see.
+//! `deploy/config/caucus.toml` is compiled in and is the only source of defaults. The file named by `--config`, the
+//! environment and the flags are merged over it, each as a TOML table. The result is deserialized into [`Config`], and
+//! [`Config::validate`] turns that into [`Checked`], which is the only form that a node uses.
 //!
 //! ```text
 //!   caucus.toml ◀── file ◀── CAUCUS_SECTION_FIELD ◀── --set, flags      load
 //!        └───────────────▶ Config ── validate ──▶ Checked
 //! ```
 //!
-//! Invariant: a field that no struct below knows is an error that names it, wherever it came from.
+//! Invariant: an unknown field from any source causes an error that names the field.
 
 mod checked;
 mod load;
@@ -36,29 +35,29 @@ pub(crate) use tls::{PeerTls, Tls};
 /// The commented reference file.
 pub(crate) const REFERENCE: &str = include_str!("../../../config/caucus.toml");
 
-/// All settings of a node, as they stand in a file.
+/// All settings of a node, in the structure of the configuration file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Config {
-    /// This node.
+    /// The node's identity and resources.
     pub(crate) node: Node,
-    /// Its addresses.
+    /// The listen and advertise addresses.
     pub(crate) listen: Listen,
-    /// Encryption, and who may come.
+    /// TLS and client certificate authentication.
     pub(crate) tls: Tls,
-    /// The cluster it belongs to.
+    /// The cluster that the node belongs to.
     pub(crate) cluster: Cluster,
-    /// Timing and limits of consensus.
+    /// Raft timing and limits.
     pub(crate) raft: Raft,
     /// The storage engine.
     pub(crate) storage: Storage,
     /// The client port.
     pub(crate) http: Http,
-    /// The part of the past that is kept.
+    /// History retention.
     pub(crate) history: History,
-    /// Replicas and the nodes that have them.
+    /// Failure detection and rebalancing.
     pub(crate) balance: Balance,
-    /// Requests that clients name.
+    /// Idempotency keys.
     pub(crate) idempotency: Idempotency,
     /// etcd's API.
     pub(crate) etcd: Etcd,
@@ -68,38 +67,38 @@ pub(crate) struct Config {
     pub(crate) services: Services,
     /// Logging.
     pub(crate) log: Log,
-    /// Traces of requests.
+    /// Request tracing.
     pub(crate) traces: Traces,
-    /// Who did what.
+    /// The audit log.
     pub(crate) audit: Audit,
-    /// What the cluster saves of itself.
+    /// Scheduled backups.
     pub(crate) backup: Backup,
 }
 
-/// This node.
+/// The node's identity and resources.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Node {
-    /// From 1; 0 if the cluster assigns it.
+    /// The node ID, starting at 1; 0 if the cluster assigns it.
     pub(crate) id: u32,
-    /// Empty: none.
+    /// The display name; empty for none.
     pub(crate) name: String,
-    /// Failure domain; empty: none.
+    /// The failure domain; empty for none.
     pub(crate) zone: String,
-    /// Everything the node keeps.
+    /// The data directory.
     pub(crate) data_dir: PathBuf,
-    /// Its roles.
+    /// The node's roles.
     pub(crate) roles: Vec<Role>,
-    /// Threads of the runtime; 0: one for each core.
+    /// The number of runtime threads; 0 for one per core.
     pub(crate) threads: u32,
-    /// A cap on the memory that the caches are sized for; 0: none.
+    /// A cap on the memory that the caches are sized for; 0 for no cap.
     pub(crate) memory_bytes: u64,
-    /// Whether memory may come in transparent huge pages.
+    /// Whether to allow transparent huge pages.
     pub(crate) huge_pages: bool,
 }
 
 impl Node {
-    /// Threads of the runtime.
+    /// Returns the effective number of runtime threads.
     pub(crate) fn threads_wanted(&self) -> usize {
         match self.threads {
             0 => std::thread::available_parallelism().map_or(1, usize::from),
@@ -112,7 +111,7 @@ impl Node {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Role {
-    /// Answers clients.
+    /// Serves client requests.
     Router,
     /// Holds replicas of data groups.
     Shard,
@@ -120,54 +119,55 @@ pub(crate) enum Role {
     Placement,
 }
 
-/// Addresses to listen at.
+/// The listen and advertise addresses.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Listen {
-    /// For clients.
+    /// The listen address for clients.
     pub(crate) client: SocketAddr,
-    /// For other nodes.
+    /// The listen address for peers.
     pub(crate) peer: SocketAddr,
-    /// For ZooKeeper's clients; empty: none.
+    /// The listen address for ZooKeeper clients; empty disables it.
     pub(crate) zookeeper: String,
-    /// For probes and metrics over plain HTTP; empty: none.
+    /// The listen address for probes and metrics over plain HTTP; empty disables it.
     pub(crate) probes: String,
-    /// `host:port`; empty: as `client`.
+    /// The `host:port` advertised to clients; empty uses `client`.
     pub(crate) advertise_client: String,
-    /// `host:port`; empty: as `peer`.
+    /// The `host:port` advertised to peers; empty uses `peer`.
     pub(crate) advertise_peer: String,
 }
 
-/// Of a node for which one data group is enough.
+/// The highest thread count for which one data group per node is enough.
 const FEW_THREADS: usize = 4;
 
 /// The cluster that the node belongs to.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Cluster {
-    /// Clusters refuse each other by it.
+    /// The cluster name. Nodes with different names reject each other.
     pub(crate) name: String,
-    /// The first members of the placement group.
+    /// The initial members of the placement group.
     pub(crate) initial_placement: Vec<PlacementMember>,
-    /// Shard nodes that must have registered before the data groups are created.
+    /// The number of shard nodes that must register before the data groups are created.
     pub(crate) initial_nodes: u32,
-    /// Data groups; 0: by the threads of a node, see [`Cluster::groups_wanted`].
+    /// The initial number of data groups; 0 derives it from the thread count, see [`Cluster::groups_wanted`].
     pub(crate) groups: u32,
-    /// Points of the ring.
+    /// The number of vnodes on the ring.
     pub(crate) vnodes: u32,
-    /// Replicas of each data group.
+    /// The replication factor of each data group.
     pub(crate) replication: u32,
-    /// Peer addresses to ask when joining.
+    /// The peer addresses to contact when joining.
     pub(crate) seeds: Vec<String>,
-    /// Whether a node with a new data directory joins under a new number when the cluster refuses the configured one.
+    /// Whether a node with a new data directory joins under a new ID when the cluster rejects the configured one.
     pub(crate) rejoin_after_data_loss: bool,
 }
 
 impl Cluster {
-    /// Data groups of a new cluster whose nodes have so many threads.
+    /// Returns the number of data groups for a new cluster whose nodes have `threads` threads.
     ///
-    /// An entry costs as much as a dozen writes, and fewer groups make fewer and larger ones. But a group applies one entry
-    /// after the other: with three replicas and one group a node, three threads have work, so more cores want more groups.
+    /// A log entry costs as much as a dozen writes, and fewer groups produce fewer, larger entries. However, a group
+    /// applies its entries sequentially. With three replicas and one group per node, only three threads have work, so
+    /// more cores need more groups.
     pub(super) fn groups_wanted(&self, threads: usize) -> u32 {
         match self.groups {
             0 if threads <= FEW_THREADS => self.initial_nodes,
@@ -177,35 +177,35 @@ impl Cluster {
     }
 }
 
-/// One first member of the placement group.
+/// An initial member of the placement group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PlacementMember {
-    /// Its node's number.
+    /// The node ID.
     pub(crate) id: u32,
-    /// Its peer address, `host:port`.
+    /// The peer address, `host:port`.
     pub(crate) peer: String,
 }
 
-/// Timing and limits of consensus.
+/// Raft timing and limits.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Raft {
-    /// Between heartbeats of an idle leader.
+    /// The heartbeat interval of an idle leader.
     pub(crate) heartbeat_interval_ms: u64,
-    /// Shortest time after which an election is repeated.
+    /// The minimum time before an election is retried.
     pub(crate) election_timeout_ms_min: u64,
-    /// Longest, and the lease of a leader.
+    /// The maximum election timeout, which is also the leader's lease.
     pub(crate) election_timeout_ms_max: u64,
-    /// Bytes in one append message.
+    /// The maximum size of one append message.
     pub(crate) append_bytes_max: usize,
-    /// Recent entries that a replica keeps in memory.
+    /// The maximum size of the recent entries that a replica keeps in memory.
     pub(crate) tail_bytes_max: usize,
-    /// A larger log is cut.
+    /// The log size above which the log is compacted.
     pub(crate) log_bytes_max: u64,
-    /// The rest that a cut leaves.
+    /// The log size that remains after a log compaction.
     pub(crate) log_bytes_kept: u64,
-    /// Bytes in one chunk of a snapshot.
+    /// The size of one snapshot chunk.
     pub(crate) snapshot_chunk_bytes: usize,
     /// The rate limit for all snapshots that the node sends; 0 is no limit.
     pub(crate) snapshot_bytes_per_second: u64,
@@ -217,13 +217,13 @@ pub(crate) struct Raft {
 pub(crate) struct Storage {
     /// The engine.
     pub(crate) engine: Engine,
-    /// Memory for blocks read from disk; 0: see [`MemoryPlan`].
+    /// The capacity of the block cache; 0 derives it from the [`MemoryPlan`].
     pub(crate) block_cache_bytes: usize,
-    /// Size of a memtable; 0: see [`MemoryPlan`].
+    /// The size of a memtable; 0 derives it from the [`MemoryPlan`].
     pub(crate) write_buffer_bytes: usize,
-    /// Memory for all memtables; 0: see [`MemoryPlan`].
+    /// The memory for all memtables; 0 derives it from the [`MemoryPlan`].
     pub(crate) write_buffers_bytes: usize,
-    /// Free space kept for essential writes.
+    /// The free space reserved for essential writes.
     pub(crate) free_space_reserve_bytes: u64,
 }
 
@@ -232,9 +232,9 @@ pub(crate) struct Storage {
 #[serde(rename_all = "lowercase")]
 #[value(rename_all = "lowercase")]
 pub(crate) enum Engine {
-    /// Keeps everything on disk.
+    /// Store all data on disk.
     RocksDb,
-    /// Forgets everything when the process ends.
+    /// Keep all data in memory; it is lost when the process exits.
     Memory,
 }
 
@@ -242,50 +242,50 @@ pub(crate) enum Engine {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Http {
-    /// Connections at a time.
+    /// The maximum number of concurrent connections.
     pub(crate) connections_max: usize,
-    /// Deadline of a request.
+    /// The request timeout.
     pub(crate) request_timeout_ms: u64,
-    /// Deadline for the head of a request, also the first bytes of it.
+    /// The timeout for receiving the request headers, including the wait for their first bytes.
     pub(crate) header_timeout_ms: u64,
-    /// Deadline for the rest of a request.
+    /// The timeout for receiving the request body.
     pub(crate) body_timeout_ms: u64,
-    /// The time for requests under way when the node stops.
+    /// The grace period for requests in flight when the node stops.
     pub(crate) shutdown_timeout_ms: u64,
-    /// Origins whose pages may write.
+    /// The origins whose web pages may send write requests.
     pub(crate) origins: Vec<String>,
 }
 
-/// The part of the past that is kept.
+/// History retention.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct History {
-    /// Revisions; 0: no limit of this kind.
+    /// The number of revisions to retain; 0 disables this limit.
     pub(crate) keep_revisions: u64,
-    /// Seconds; 0: no limit of this kind.
+    /// The number of seconds to retain; 0 disables this limit.
     pub(crate) keep_seconds: u64,
 }
 
-/// Replicas and the nodes that have them.
+/// Failure detection and rebalancing.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Balance {
-    /// A node that is silent for so long gets no new replicas.
+    /// The time without a heartbeat after which a node receives no new replicas.
     pub(crate) suspect_after_seconds: u64,
-    /// Other nodes get the replicas of one that is silent for so long.
+    /// The time without a heartbeat after which a node's replicas are rebuilt on other nodes.
     pub(crate) dead_after_seconds: u64,
-    /// Whether replicas and vnodes go where there are fewer.
+    /// Whether replicas and vnodes are rebalanced automatically.
     pub(crate) auto: bool,
-    /// Moves of vnodes at a time.
+    /// The maximum number of concurrent vnode moves.
     pub(crate) moves: usize,
-    /// Groups that get other replicas at a time.
+    /// The maximum number of groups that change their replicas concurrently.
     pub(crate) replica_changes: usize,
-    /// The pace at which a group's vnodes are copied.
+    /// The rate limit for copying a group's vnodes.
     pub(crate) bytes_per_second: u64,
 }
 
 impl Balance {
-    /// The same as the planner has it.
+    /// Returns these settings as the planner's limits.
     pub(crate) fn limits(&self) -> Limits {
         Limits {
             is_auto: self.auto,
@@ -294,7 +294,7 @@ impl Balance {
         }
     }
 
-    /// The same as the placement group has it.
+    /// Returns these settings as the placement group's liveness options.
     pub(crate) fn liveness(&self) -> liveness::Options {
         liveness::Options {
             suspect_after: Duration::from_secs(self.suspect_after_seconds),
@@ -303,13 +303,13 @@ impl Balance {
     }
 }
 
-/// Requests that clients name.
+/// Idempotency keys.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Idempotency {
-    /// The time for which they are remembered.
+    /// The time for which a key is retained.
     pub(crate) window_seconds: u64,
-    /// The number that a group remembers.
+    /// The maximum number of keys that a group retains.
     pub(crate) keys_max: usize,
 }
 
@@ -317,9 +317,9 @@ pub(crate) struct Idempotency {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Etcd {
-    /// Operations of a branch of a transaction.
+    /// The maximum number of operations in one branch of a transaction.
     pub(crate) txn_operations_max: usize,
-    /// Between two words of progress to a quiet watch.
+    /// The interval between progress notifications to an idle watch.
     pub(crate) watch_progress_interval_ms: u64,
 }
 
@@ -327,17 +327,17 @@ pub(crate) struct Etcd {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Zookeeper {
-    /// The name of the tree of nodes.
+    /// The name of the znode tree.
     pub(crate) tree: String,
-    /// Shortest life of a session without a sign of life.
+    /// The minimum session timeout.
     pub(crate) session_timeout_ms_min: u64,
-    /// Longest.
+    /// The maximum session timeout.
     pub(crate) session_timeout_ms_max: u64,
-    /// Connections at a time.
+    /// The maximum number of concurrent connections.
     pub(crate) connections_max: usize,
-    /// The longest message.
+    /// The maximum message size.
     pub(crate) frame_bytes_max: usize,
-    /// Who may do everything; empty: nobody.
+    /// The digest of the superuser, who bypasses all ACLs; empty for none.
     pub(crate) super_digest: String,
 }
 
@@ -353,68 +353,68 @@ pub(crate) struct Services {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Log {
-    /// As `tracing_subscriber::EnvFilter` reads it.
+    /// The filter, in the syntax of `tracing_subscriber::EnvFilter`.
     pub(crate) filter: String,
-    /// Form of a line.
+    /// The format of a log line.
     pub(crate) format: LogFormat,
-    /// Requests for which groups took so long are logged; 0: none are.
+    /// The time spent in groups above which a request is logged as slow; 0 disables this.
     pub(crate) slow_request_ms: u64,
 }
 
-/// Who did what.
+/// The audit log.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Audit {
-    /// The file that says so; empty: none.
+    /// The audit log file; empty disables the log.
     pub(crate) file: PathBuf,
 }
 
-/// What the cluster saves of itself.
+/// Scheduled backups.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Backup {
-    /// A folder or an address; empty: nowhere.
+    /// The destination, a folder or an S3 address; empty disables scheduled backups.
     pub(crate) to: String,
-    /// Between two backups of what has changed.
+    /// The interval between incremental backups.
     pub(crate) every_minutes: u64,
-    /// Between two of everything.
+    /// The interval between full backups.
     pub(crate) full_every_hours: u64,
-    /// How far one can go back; 0: to the first.
+    /// The retention period; 0 keeps all backups.
     pub(crate) keep_days: u64,
-    /// What encrypts them; empty: nothing.
+    /// The file with the encryption key; empty disables encryption.
     pub(crate) key_file: PathBuf,
 }
 
-/// Traces of requests.
+/// Request tracing.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Traces {
-    /// The collector that gets them; empty: none.
+    /// The URL of the trace collector; empty disables tracing.
     pub(crate) endpoint: String,
-    /// Of the requests that no client traces, one of so many is traced; 0: none is.
+    /// The sampling rate for requests that the client does not trace: one in this many; 0 for none.
     pub(crate) one_in: u64,
 }
 
-/// Form of a log line.
+/// The format of a log line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LogFormat {
-    /// For eyes.
+    /// Human-readable text.
     Text,
-    /// For machines.
+    /// Machine-readable JSON.
     Json,
 }
 
 impl Default for Config {
     fn default() -> Self {
-        toml::from_str(REFERENCE).expect("the reference configuration is tested")
+        toml::from_str(REFERENCE).expect("the reference configuration is valid")
     }
 }
 
 impl Config {
-    /// As TOML, for a generated file.
+    /// Serializes the configuration as TOML, for a generated file.
     pub(crate) fn to_toml(&self) -> String {
-        toml::to_string(self).expect("every field has a TOML form")
+        toml::to_string(self).expect("every field serializes to TOML")
     }
 }
 
@@ -422,11 +422,11 @@ impl Config {
 mod tests {
     use super::*;
 
-    /// `section.field` of every leaf.
+    /// Returns the `section.field` name of every field, sorted.
     fn fields(config: &toml::Table) -> Vec<String> {
         let mut found = Vec::new();
         for (section, fields) in config {
-            let fields = fields.as_table().expect("sections hold fields");
+            let fields = fields.as_table().expect("each section is a table");
             found.extend(fields.keys().map(|field| format!("{section}.{field}")));
         }
         found.sort();
@@ -456,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn a_generated_file_reads_back() {
+    fn generated_file_round_trips() {
         let config = Config::default();
         assert_eq!(toml::from_str::<Config>(&config.to_toml()).unwrap(), config);
     }

@@ -1,41 +1,41 @@
-//! TLS: files, and who must show what.
+//! The TLS settings: certificate files and mutual TLS.
 
 use std::path::{Path, PathBuf};
 
 use caucus_tls::{ClientFiles, Identity, ServerFiles, Version};
 use serde::{Deserialize, Serialize};
 
-/// TLS on both ports. Empty paths and lists: none.
+/// The TLS settings of both ports. An empty path or list means that the setting is unset.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Tls {
-    /// The certificate for clients.
+    /// The server certificate of the client port.
     pub(crate) cert: PathBuf,
-    /// Its key.
+    /// The private key of `cert`.
     pub(crate) key: PathBuf,
-    /// The authorities of clients' certificates.
+    /// The CA certificates that verify client certificates.
     pub(crate) client_ca: PathBuf,
-    /// Names of clients.
+    /// The names allowed in client certificates.
     pub(crate) client_names: Vec<String>,
-    /// Certificates of clients that were revoked.
+    /// The revocation lists for client certificates.
     pub(crate) client_crl: PathBuf,
-    /// The oldest version that clients may speak.
+    /// The minimum TLS version for clients.
     pub(crate) version_min: TlsVersion,
-    /// Whether nodes speak TLS with each other.
+    /// The TLS mode between nodes.
     pub(crate) peers: PeerTls,
-    /// The certificate for other nodes.
+    /// The certificate that the node presents to its peers.
     pub(crate) peer_cert: PathBuf,
-    /// Its key.
+    /// The private key of `peer_cert`.
     pub(crate) peer_key: PathBuf,
-    /// The authorities of nodes' certificates.
+    /// The CA certificates that verify peer certificates.
     pub(crate) peer_ca: PathBuf,
-    /// Names of nodes.
+    /// The names allowed in peer certificates.
     pub(crate) peer_names: Vec<String>,
-    /// Certificates of nodes that were revoked.
+    /// The revocation lists for peer certificates.
     pub(crate) peer_crl: PathBuf,
 }
 
-/// A version of TLS.
+/// A TLS version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum TlsVersion {
     #[serde(rename = "1.2")]
@@ -44,17 +44,18 @@ pub(crate) enum TlsVersion {
     Tls13,
 }
 
-/// Whether nodes speak TLS with each other. In this order a running cluster gets there, node by node.
+/// The TLS mode between nodes. A running cluster enables TLS by passing through the modes in this order, with a rolling
+/// restart for each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum PeerTls {
-    /// No.
+    /// TLS is disabled.
     Off,
-    /// It is taken, and not used.
+    /// Inbound connections may use TLS; outbound connections are plaintext.
     Accept,
-    /// It is used, and what comes without it is taken.
+    /// Outbound connections use TLS; inbound plaintext is still accepted.
     Use,
-    /// There is nothing else.
+    /// All connections require TLS.
     Only,
 }
 
@@ -69,12 +70,12 @@ impl Tls {
         let is_inline = |path: &Path| path.to_string_lossy().contains("-----BEGIN");
         if let Some((field, _)) = files.iter().find(|(_, path)| is_inline(path)) {
             return Err(format!(
-                "{field}: the value is PEM data; save it to a file and give the file name"
+                "{field}: the value is PEM data; save it to a file and specify the file name"
             ));
         }
         let (has_cert, has_key) = (is_given(&self.cert), is_given(&self.key));
         if has_cert != has_key {
-            return Err("tls.cert, tls.key: give both or neither".to_owned());
+            return Err("tls.cert, tls.key: set both or neither".to_owned());
         }
         let wants = [
             (
@@ -97,24 +98,24 @@ impl Tls {
             ),
         ];
         if let Some((field, wanted, ..)) = wants.iter().find(|(_, _, has, may)| *has && !may) {
-            return Err(format!("{field}: it means nothing without {wanted}"));
+            return Err(format!("{field}: requires {wanted}"));
         }
         let peers = [&self.peer_cert, &self.peer_key, &self.peer_ca];
         match self.peers != PeerTls::Off && !peers.into_iter().all(|path| is_given(path)) {
             true => Err(
-                "tls.peers: it needs tls.peer_cert, tls.peer_key and tls.peer_ca, as both sides show a certificate"
+                "tls.peers: requires tls.peer_cert, tls.peer_key and tls.peer_ca, because nodes use mutual TLS"
                     .to_owned(),
             ),
             false => Ok(()),
         }
     }
 
-    /// Whether the client port speaks TLS.
+    /// Whether the client port uses TLS.
     pub(crate) fn is_for_clients(&self) -> bool {
         is_given(&self.cert)
     }
 
-    /// How the client port's URLs begin.
+    /// Returns the URL scheme of the client port.
     pub(crate) fn scheme(&self) -> &'static str {
         match self.is_for_clients() {
             true => "https",
@@ -122,7 +123,7 @@ impl Tls {
         }
     }
 
-    /// Those of the client port, if it speaks TLS.
+    /// Returns the TLS files of the client port, if it uses TLS.
     pub(crate) fn for_clients(&self) -> Option<ServerFiles> {
         self.is_for_clients().then(|| ServerFiles {
             identity: Identity {
@@ -140,7 +141,7 @@ impl Tls {
         })
     }
 
-    /// Those of the port for other nodes, and for dialing them, if there are any.
+    /// Returns the TLS files for accepting and for dialing peer connections, unless peer TLS is off.
     pub(crate) fn for_peers(&self) -> Option<(ServerFiles, ClientFiles)> {
         let identity = Identity {
             cert: self.peer_cert.clone(),

@@ -1,4 +1,4 @@
-//! Checks of values, alone and together.
+//! Validation of individual values and of their combinations.
 
 mod log_filter;
 mod warnings;
@@ -17,11 +17,11 @@ use super::{
 };
 
 const MIB: usize = 1 << 20;
-/// More than any machine that a node is meant for.
+/// The maximum number of threads, which exceeds the core count of any intended machine.
 const THREADS_MAX: u32 = 1024;
 
 impl Config {
-    /// Checks everything that can be checked without touching the machine. The error names the field.
+    /// Performs all checks that need no access to the machine. The error names the field.
     pub(crate) fn validate(self) -> Result<Checked, String> {
         self.node.validate()?;
         self.listen.validate()?;
@@ -51,7 +51,7 @@ impl Traces {
         match self.endpoint.is_empty() || url.is_ok_and(is_http) {
             true => Ok(()),
             false => Err(format!(
-                "traces.endpoint: `{}` is not like http://127.0.0.1:4318",
+                "traces.endpoint: `{}` is not an HTTP URL such as http://127.0.0.1:4318",
                 self.endpoint
             )),
         }
@@ -64,7 +64,7 @@ impl Zookeeper {
         let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         if self.tree.is_empty() || self.tree.len() > 64 || !self.tree.bytes().all(is_name) {
             return Err(format!(
-                "zookeeper.tree: `{}` is not 1 to 64 letters, digits, `-`, `_` or `.`",
+                "zookeeper.tree: `{}` must consist of 1 to 64 letters, digits, `-`, `_` or `.`",
                 self.tree
             ));
         }
@@ -85,7 +85,7 @@ impl Zookeeper {
         )?;
         match self.super_digest.is_empty() || self.super_digest.contains(':') {
             true => Ok(()),
-            false => Err("zookeeper.super_digest: it is `USER:DIGEST`, as `DigestAuthenticationProvider` prints it".to_owned()),
+            false => Err("zookeeper.super_digest: expected `USER:DIGEST`, as `DigestAuthenticationProvider` prints it".to_owned()),
         }
     }
 }
@@ -102,18 +102,18 @@ impl Backup {
 }
 
 impl Balance {
-    /// The work at a time.
+    /// Validates the concurrency and rate limits.
     fn work(&self) -> Result<(), String> {
         within("balance.moves", self.moves, 1, 64)?;
         within("balance.replica_changes", self.replica_changes, 1, 64)?;
-        // Slower ones would never be done.
+        // Slower moves would never finish.
         let bytes = self.bytes_per_second;
         within("balance.bytes_per_second", bytes, 1 << 16, 1 << 40)
     }
 }
 
 impl Config {
-    /// The part of the past that is remembered.
+    /// Validates the history, idempotency and etcd settings.
     fn past(&self) -> Result<(), String> {
         const YEARS: u64 = 10 * 365 * 24 * 3600;
         within("history.keep_seconds", self.history.keep_seconds, 0, YEARS)?;
@@ -140,14 +140,13 @@ impl Config {
     }
 }
 
-/// The node's place in the cluster.
+/// Validates the node's membership settings.
 fn membership(config: &Checked) -> Result<(), String> {
     let cluster = &config.cluster;
     let Some(id) = config.node_id() else {
         if cluster.seeds.is_empty() {
             return Err(
-                "node.id: give the node's number, or cluster.seeds to have the cluster \
-                        assign it"
+                "node.id: set the node ID, or set cluster.seeds to have the cluster assign it"
                     .to_owned(),
             );
         }
@@ -160,8 +159,7 @@ fn membership(config: &Checked) -> Result<(), String> {
             let advertised = config.advertise_peer();
             if member.peer != advertised {
                 return Err(format!(
-                    "cluster.initial_placement: node {id} is at {}, but listen.advertise_peer says \
-                     {advertised}",
+                    "cluster.initial_placement: node {id} is at {}, but listen.advertise_peer is {advertised}",
                     member.peer
                 ));
             }
@@ -174,7 +172,9 @@ fn membership(config: &Checked) -> Result<(), String> {
         None => {}
     }
     match config.placement_addresses().is_empty() {
-        true => Err("cluster.initial_placement: empty, and cluster.seeds too".to_owned()),
+        true => Err(
+            "cluster.initial_placement: must not be empty unless cluster.seeds is set".to_owned(),
+        ),
         false => Ok(()),
     }
 }
@@ -182,7 +182,7 @@ fn membership(config: &Checked) -> Result<(), String> {
 impl Node {
     fn validate(&self) -> Result<(), String> {
         if self.data_dir.as_os_str().is_empty() {
-            return Err("node.data_dir: empty".to_owned());
+            return Err("node.data_dir: must not be empty".to_owned());
         }
         let distinct = self
             .roles
@@ -190,10 +190,10 @@ impl Node {
             .map(|role| *role as u8)
             .collect::<BTreeSet<_>>();
         if self.roles.is_empty() || distinct.len() != self.roles.len() {
-            return Err("node.roles: needs each of its roles once, and at least one".to_owned());
+            return Err("node.roles: must list at least one role, without duplicates".to_owned());
         }
         if self.threads > THREADS_MAX {
-            return Err(format!("node.threads: at most {THREADS_MAX}"));
+            return Err(format!("node.threads: must be at most {THREADS_MAX}"));
         }
         if self.memory_bytes > 0 {
             within(
@@ -211,7 +211,7 @@ impl Node {
 impl Listen {
     fn validate(&self) -> Result<(), String> {
         if self.client == self.peer {
-            return Err("listen.peer: the same as listen.client".to_owned());
+            return Err("listen.peer: must differ from listen.client".to_owned());
         }
         for (field, text) in [("zookeeper", &self.zookeeper), ("probes", &self.probes)] {
             let address = text.parse::<SocketAddr>().ok().filter(|a| a.port() != 0);
@@ -228,11 +228,11 @@ impl Listen {
 
 fn advertised(which: &str, listen: SocketAddr, advertise: &str) -> Result<(), String> {
     if listen.port() == 0 {
-        return Err(format!("listen.{which}: the port can't be 0"));
+        return Err(format!("listen.{which}: the port must not be 0"));
     }
     match advertise {
         "" if listen.ip().is_unspecified() => Err(format!(
-            "listen.advertise_{which}: needed, since listen.{which} is a wildcard address"
+            "listen.advertise_{which}: required, because listen.{which} is a wildcard address"
         )),
         "" => Ok(()),
         address => host_port(&format!("listen.advertise_{which}"), address),
@@ -242,7 +242,7 @@ fn advertised(which: &str, listen: SocketAddr, advertise: &str) -> Result<(), St
 impl Cluster {
     fn validate(&self) -> Result<(), String> {
         if self.name.is_empty() {
-            return Err("cluster.name: empty".to_owned());
+            return Err("cluster.name: must not be empty".to_owned());
         }
         short_name("cluster.name", &self.name)?;
         let mut seen = BTreeSet::new();
@@ -250,7 +250,7 @@ impl Cluster {
             host_port("cluster.initial_placement", &member.peer)?;
             if member.id == 0 || member.id > NODE_ID_MAX || !seen.insert(member.id) {
                 return Err(format!(
-                    "cluster.initial_placement: ids must differ and lie between 1 and {NODE_ID_MAX}"
+                    "cluster.initial_placement: IDs must be unique and between 1 and {NODE_ID_MAX}"
                 ));
             }
         }
@@ -265,17 +265,15 @@ impl Cluster {
         within("cluster.initial_nodes", self.initial_nodes, 1, 1000)?;
         within("cluster.groups", self.groups, 0, GROUPS_MAX)?;
         within("cluster.vnodes", self.vnodes, VNODES_MIN, VNODES_MAX)?;
-        // Wherever the file is used.
+        // Assume the highest thread count, so that the file is valid on any machine.
         let groups = self.groups_wanted(usize::MAX);
         if groups > self.vnodes {
-            return Err(format!(
-                "cluster.groups: {groups} are more than cluster.vnodes"
-            ));
+            return Err(format!("cluster.groups: {groups} exceeds cluster.vnodes"));
         }
         within("cluster.replication", self.replication, 1, 7)?;
         if self.replication > self.initial_nodes {
             return Err(format!(
-                "cluster.replication: {} replicas need as many cluster.initial_nodes, not {}",
+                "cluster.replication: {} replicas require at least as many cluster.initial_nodes, not {}",
                 self.replication, self.initial_nodes
             ));
         }
@@ -293,9 +291,11 @@ impl Raft {
         )?;
         // A follower must survive one lost heartbeat.
         if self.election_timeout_ms_min < 2 * self.heartbeat_interval_ms {
-            return Err("raft.election_timeout_ms_min: less than two heartbeats".to_owned());
+            return Err(
+                "raft.election_timeout_ms_min: must be at least two heartbeat intervals".to_owned(),
+            );
         }
-        // The default was higher in the first release: who has named the other one alone goes on with it.
+        // The first release had a higher default maximum. A configuration that sets only the minimum must stay valid.
         let default = caucus_raft::Options::default().election_timeout_ms_max;
         let is_below = self.election_timeout_ms_max <= self.election_timeout_ms_min;
         if is_below && self.election_timeout_ms_max != default {
@@ -343,7 +343,7 @@ impl Storage {
     }
 }
 
-/// `*`, or what a browser writes: a scheme and a host, and no path.
+/// Whether the text is `*` or an origin as a browser sends it: a scheme and a host, without a path.
 fn is_origin(text: &str) -> bool {
     let rest = ["https://", "http://"]
         .iter()
@@ -356,7 +356,8 @@ impl Http {
     fn validate(&self) -> Result<(), String> {
         if let Some(origin) = self.origins.iter().find(|origin| !is_origin(origin)) {
             return Err(format!(
-                "http.origins: `{origin}` is not like https://ops.example.org, without a path, or `*`"
+                "http.origins: `{origin}` is neither `*` nor an origin without a path, such as \
+                 https://ops.example.org"
             ));
         }
         within("http.connections_max", self.connections_max, 1, 1 << 20)?;
@@ -418,7 +419,7 @@ fn short_name(field: &str, name: &str) -> Result<(), String> {
     match name.len() <= 64 && name.chars().all(allowed) {
         true => Ok(()),
         false => Err(format!(
-            "{field}: at most 64 of a-z, A-Z, 0-9, '-', '_' and '.'"
+            "{field}: must have at most 64 characters from a-z, A-Z, 0-9, '-', '_' and '.'"
         )),
     }
 }

@@ -1,8 +1,7 @@
 //! One node as a child process.
 //!
-//! A task owns the process: it alone signals it and waits for it, so a number that the system has given
-//! to somebody else is never signalled. The child asks the system to kill it when its parent is gone
-//! (`--parent`).
+//! One task owns the process, and only that task signals and reaps it, so a reused process ID is never signalled. The
+//! child requests a kill signal from the kernel for when its parent exits (`--parent`).
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
@@ -16,28 +15,28 @@ use tokio::sync::{mpsc, watch};
 
 use super::layout::Place;
 
-/// An order to all children.
+/// The stop command for all children.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StopOrder {
-    /// Nothing yet.
+    /// Keep running.
     No,
-    /// End in good order, all at once: nobody is left that leads could be handed to.
+    /// Shut down cleanly and all at once. No node remains that could take over leaderships.
     Interrupt,
-    /// End.
+    /// Kill the process.
     Kill,
 }
 
-/// A child is gone.
+/// The exit of a child process.
 #[derive(Debug)]
 pub(super) struct Ended {
-    /// Its node.
+    /// The node ID.
     pub(super) node: u32,
     status: Option<ExitStatus>,
     error: Option<String>,
 }
 
 impl Ended {
-    /// The exit code to pass on.
+    /// Returns the exit code to propagate.
     pub(super) fn code(&self) -> u8 {
         let code = self.status.and_then(|status| status.code());
         match code.and_then(|code| u8::try_from(code).ok()) {
@@ -46,7 +45,7 @@ impl Ended {
         }
     }
 
-    /// Its own last words, or what the system says.
+    /// Returns the child's last error message, or else its exit status.
     pub(super) fn reason(&self) -> String {
         match (&self.error, self.status) {
             (Some(error), _) => error.clone(),
@@ -54,12 +53,12 @@ impl Ended {
                 Some(signal) => format!("signal {signal}"),
                 None => status.to_string(),
             },
-            (None, None) => "it can't be waited for".to_owned(),
+            (None, None) => "failed to wait for the process".to_owned(),
         }
     }
 }
 
-/// Starts a node; `ended` hears of its end. Returns the process id.
+/// Starts a node and returns its process ID. `ended` receives the node's exit.
 pub(super) fn start(
     place: &Place,
     stop: watch::Receiver<StopOrder>,
@@ -79,12 +78,12 @@ pub(super) fn start(
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .kill_on_drop(true)
-        // Ctrl-C is for this process alone, which passes it on: to a node a second signal means to end at once.
+        // Only this process receives Ctrl-C and forwards it, because a second signal makes a node exit immediately.
         .process_group(0)
         .spawn()
         .map_err(Fatal::failed)?;
-    let pid = child.id().expect("it hasn't been waited for");
-    let errors = child.stderr.take().expect("it is piped");
+    let pid = child.id().expect("the child has not been reaped");
+    let errors = child.stderr.take().expect("standard error is piped");
     let node = place.id;
     tokio::spawn(async move {
         let (error, status) = tokio::join!(relay(node, errors), wait(&mut child, stop));
@@ -93,13 +92,14 @@ pub(super) fn start(
             status,
             error,
         };
-        // Nobody listens any more when this process is ending itself.
+        // The receiver is gone if this process is itself exiting.
         let _ = ended.send(end).await;
     });
     Ok(pid)
 }
 
-/// Variables that would change the generated configuration. Those of tests don't.
+/// Returns the variables that would override the generated configuration. Fault injection variables of test builds are
+/// exempt.
 fn foreign_variables() -> impl Iterator<Item = OsString> {
     let names = std::env::vars_os().map(|(name, _)| name);
     names.filter(|name| {
@@ -110,7 +110,7 @@ fn foreign_variables() -> impl Iterator<Item = OsString> {
     })
 }
 
-/// Waits for the end, and passes on what is asked in the meantime.
+/// Waits for the child to exit, and forwards stop commands as signals in the meantime.
 async fn wait(child: &mut Child, mut stop: watch::Receiver<StopOrder>) -> Option<ExitStatus> {
     loop {
         tokio::select! {
@@ -124,7 +124,7 @@ async fn wait(child: &mut Child, mut stop: watch::Receiver<StopOrder>) -> Option
                 };
                 let pid = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
                 if let Some(pid) = pid {
-                    // It may have ended by itself just now.
+                    // The process may have just exited.
                     let _ = kill_process(pid, signal);
                 }
             }
@@ -132,7 +132,7 @@ async fn wait(child: &mut Child, mut stop: watch::Receiver<StopOrder>) -> Option
     }
 }
 
-/// Copies the child's lines to standard error, with its number; returns its last error.
+/// Copies the child's log to standard error, prefixed with its node ID. Returns the child's last error message.
 async fn relay(node: u32, errors: impl AsyncRead + Unpin) -> Option<String> {
     let mut lines = BufReader::new(errors).lines();
     let mut last = None;

@@ -1,14 +1,14 @@
-//! `caucus dev`: a whole cluster on loopback, each node a child process of this one.
+//! `caucus dev`: a complete cluster on the loopback interface, with each node as a child process.
 //!
 //! ```text
-//!   layout ──▶ DIR/node-1/caucus.toml ──▶ child 1 ─┐ ends
+//!   layout ──▶ DIR/node-1/caucus.toml ──▶ child 1 ─┐ exits
 //!              DIR/node-n/caucus.toml ──▶ child n ─┤──────▶ supervise ──▶ "ready URL", exit code
 //!                                        signals ──┘
 //! ```
 //!
-//! Invariant: no child outlives this process, however it ends; see `child`.
+//! Invariant: no child outlives this process, however the process exits; see `child`.
 //!
-//! Absent on purpose: restarting a child that died. Who kills a node wants to see what the others do.
+//! A child that dies is deliberately not restarted, so that a user can kill a node and observe the failover.
 
 mod child;
 mod layout;
@@ -28,54 +28,54 @@ use crate::server::end_with;
 use child::{Ended, StopOrder};
 use layout::Place;
 
-/// Between two questions whether all nodes are ready.
+/// The interval between readiness probes.
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
-/// Each start makes new ones.
+/// The validity of the certificates, which are regenerated at every start.
 const CERTS_VALID: time::Duration = time::Duration::days(365);
-/// The time for nodes to stop in good order.
+/// The time that nodes get for a graceful shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Run a whole cluster on this machine, each node in a process of its own.
+/// Run a local development cluster, with one process per node.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   caucus dev
   caucus dev --nodes 5 --port 8400 --data-dir five")]
 pub struct Args {
-    /// Nodes [default: those that the data directory holds, else 3].
+    /// The number of nodes [default: the number in the data directory, or 3].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(layout::NODES_MAX)))]
     pub(crate) nodes: Option<u32>,
 
-    /// Data groups of a new cluster [default: one a node; two if it has more than four threads].
+    /// The number of data groups of a new cluster [default: one per node, or two if a node has more than four threads].
     #[arg(long)]
     pub(crate) groups: Option<u32>,
 
-    /// Where the nodes keep everything.
+    /// The directory for the data of all nodes.
     #[arg(long, default_value = "./caucus-dev-data", value_name = "DIR")]
     pub(crate) data_dir: PathBuf,
 
-    /// Client port of the first node; each further one is 10 above, peer ports are 1 above.
+    /// The client port of the first node. Each further node adds 10, and a node's peer port is its client port plus 1.
     #[arg(long, default_value_t = 7400)]
     pub(crate) port: u16,
 
-    /// Storage engine of the nodes; `memory` forgets everything at the end.
+    /// The storage engine of the nodes; `memory` loses all data on exit.
     #[arg(long, value_enum, default_value = "rocksdb")]
     pub(crate) engine: Engine,
 
-    /// Any field of the configuration, for all nodes.
+    /// A value for any configuration field, applied to all nodes.
     #[arg(long, value_name = "SECTION.FIELD=VALUE")]
     pub(crate) set: Vec<String>,
 
-    /// Speak TLS, with certificates from an authority in the data directory: `ca.crt` is for clients.
+    /// Enable TLS, with certificates from a CA in the data directory. Clients need its `ca.crt`.
     #[arg(long)]
     pub(crate) tls: bool,
 
-    /// End together with this process, which started us.
+    /// The ID of the parent process. The cluster stops when that process exits.
     #[arg(long, hide = true, value_name = "PID")]
     pub(crate) parent: Option<i32>,
 }
 
-/// Starts the cluster and runs it until a signal, or until no node is left.
+/// Starts the cluster, and runs it until a signal arrives or all nodes have exited.
 pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     if let Some(parent) = args.parent {
         end_with(parent)?;
@@ -105,7 +105,8 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     outcome
 }
 
-/// Says when the cluster serves and which nodes end; returns when it can't go on.
+/// Reports when the cluster is ready and when nodes exit. Returns if a node exits during startup, or when all have
+/// exited.
 async fn supervise(
     args: &Args,
     places: &[Place],
@@ -140,7 +141,7 @@ async fn supervise(
             }
         }
     }
-    Err(Fatal::failed("no node is left"))
+    Err(Fatal::failed("all nodes have exited"))
 }
 
 async fn all_ready(endpoints: &Endpoints) {
@@ -151,7 +152,7 @@ async fn all_ready(endpoints: &Endpoints) {
     }
 }
 
-/// Asks all nodes to stop, and makes those that don't.
+/// Signals all nodes to stop, and kills those that exceed the timeout.
 async fn take_down(stop: watch::Sender<StopOrder>, mut ends: mpsc::Receiver<Ended>) {
     let all_ended = async { while ends.recv().await.is_some() {} };
     tokio::pin!(all_ended);

@@ -1,4 +1,4 @@
-//! The cluster as its nodes see it together.
+//! Checks of the cluster-wide state.
 
 use std::time::Duration;
 
@@ -10,18 +10,19 @@ use serde_json::Value;
 use super::finding::Finding;
 use super::{nodes, watchdog};
 
-/// Nodes that differ by fewer replicas are left as they are.
+/// The difference in replica counts at which nodes count as unbalanced.
 const REPLICAS_APART: u64 = 3;
-/// A lead more or less says little: one group may have as much work as two others.
+/// The smallest difference in leader counts that is reported. A small difference means little, because one group may
+/// have the load of two others.
 const LEADS_APART: u64 = 3;
 
-/// All that can be found out from afar.
+/// Runs all checks that work over the network.
 pub(super) async fn examine(cluster: &Cluster, watch: Duration) -> Result<Vec<Finding>, Fatal> {
     let endpoints = cluster.connect()?;
     let seen = match get(&endpoints, "/v1/cluster").await {
         Ok(seen) => seen,
         Err(error) => {
-            let remedy = "see that the nodes run, and what their logs say; --endpoints names them";
+            let remedy = "check that the nodes are running and read their logs; specify them with --endpoints";
             return Ok(vec![Finding::critical(
                 "cluster",
                 error.to_string(),
@@ -53,7 +54,8 @@ fn any_node(seen: &Value, is_so: impl Fn(&Value) -> bool) -> bool {
     nodes.into_iter().flatten().any(is_so)
 }
 
-/// What `caucus cluster status` says: nodes that are silent, groups without a leader, replicas behind, mixed releases.
+/// Converts the problems of `caucus cluster status` into findings: unresponsive nodes, groups without a leader, lagging
+/// replicas and mixed releases.
 fn health(seen: &Value) -> Vec<Finding> {
     let problems = seen["problems"].as_array().into_iter().flatten();
     let problems = problems.map(|problem| {
@@ -70,28 +72,29 @@ fn health(seen: &Value) -> Vec<Finding> {
     }
     let count = |name: &str| seen[name].as_array().map_or(0, Vec::len);
     let (nodes, groups) = (count("nodes"), count("groups"));
-    let why = format!("healthy, as far as its {nodes} nodes know; {groups} groups");
+    let why = format!("healthy, as reported by its {nodes} nodes; {groups} groups");
     vec![Finding::ok("cluster", why)]
 }
 
-/// Whether the cluster uses what all of its nodes can do.
+/// Checks whether the cluster uses the highest format level that all of its nodes support.
 fn level(seen: &Value) -> Finding {
     let used = seen["level"].as_u64().unwrap_or(0);
     let nodes = seen["nodes"].as_array().into_iter().flatten();
-    // Nobody knows it of a node that is silent.
+    // The level of an unresponsive node is unknown.
     let known = nodes.map(|node| node["level"].as_u64().unwrap_or(used));
     let known = known.min().unwrap_or(used);
     match known > used {
         true => Finding::warning(
             "format level",
-            format!("all nodes know level {known}, and the cluster uses {used}"),
-            "caucus cluster upgrade (no node can go back to the release before then)",
+            format!("all nodes support level {known}, but the cluster uses {used}"),
+            "caucus cluster upgrade (no node can be downgraded afterwards)",
         ),
         false => Finding::ok("format level", format!("the cluster uses level {used}")),
     }
 }
 
-/// Who may do what. Not a fault by itself: a network may be closed to others.
+/// Reports whether authentication is enabled. Disabled authentication is not a fault in itself, because the network may
+/// be private.
 fn users(seen: &Value, auth: &Value) -> Finding {
     let is_reached = any_node(seen, |node| {
         let address = node["client_address"].as_str().unwrap_or_default();
@@ -101,16 +104,17 @@ fn users(seen: &Value, auth: &Value) -> Finding {
         host != "localhost" && !ip.is_ok_and(|ip| ip.is_loopback())
     });
     let said = match (auth["enabled"] == true, is_reached) {
-        (true, _) => "rights are checked",
-        (false, false) => "everybody on this machine may do everything",
+        (true, _) => "authentication is enabled",
+        (false, false) => "authentication is disabled: any user on this machine has full access",
         (false, true) => {
-            "rights aren't checked: whoever reaches a client port may do everything (caucus auth enable)"
+            "authentication is disabled: any client that reaches a client port has full access (caucus \
+             auth enable)"
         }
     };
     Finding::ok("users", said)
 }
 
-/// Whether the nodes that are up have about as many replicas and leads.
+/// Checks whether replicas and leaders are balanced across the live nodes.
 fn balance(seen: &Value, is_paused: bool) -> Vec<Finding> {
     let nodes = seen["nodes"].as_array().into_iter().flatten();
     let nodes = nodes.filter(|node| node["state"] == "up" && node["roles"]["shard"] == true);
@@ -133,20 +137,20 @@ fn balance(seen: &Value, is_paused: bool) -> Vec<Finding> {
     let leads = ends("leads").filter(|(apart, _)| *apart >= LEADS_APART.max(mean as u64));
     let mut found = Vec::new();
     if is_paused {
-        let why = "nothing moves by itself: an operator has paused it";
+        let why = "automatic rebalancing is paused by an operator";
         let remedy = "caucus rebalance resume";
         found.push(Finding::warning("balance", why, remedy));
     }
     if let Some((_, why)) = replicas {
-        let remedy = "replicas move by themselves; what they wait for: caucus rebalance explain";
+        let remedy = "replicas are rebalanced automatically; to see what blocks them: caucus rebalance explain";
         found.push(Finding::warning("balance", why, remedy));
     }
     if let Some((_, why)) = leads {
-        let remedy = "leads follow the work within minutes, or now: caucus group transfer-leader";
+        let remedy = "leaders are rebalanced by load within minutes; to move one now: caucus group transfer-leader";
         found.push(Finding::warning("balance", why, remedy));
     }
     if found.is_empty() {
-        let why = "the nodes have about as many replicas and leads";
+        let why = "replicas and leaders are balanced across the nodes";
         found.push(Finding::ok("balance", why));
     }
     found
@@ -171,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn problems_keep_their_weight_and_advice() {
+    fn problems_keep_their_severity_and_advice() {
         let found = health(&json!({"problems": [
             {"status": "unavailable", "problem": "no leader", "advice": "start nodes"},
             {"status": "degraded", "problem": "node 3 is silent", "advice": "start it"},
@@ -185,18 +189,18 @@ mod tests {
     }
 
     #[test]
-    fn an_upgrade_is_to_be_ended() {
+    fn unfinalized_upgrade_causes_a_warning() {
         let mut cluster = seen(&[node(1, 6, 2), node(2, 6, 2)]);
         assert_eq!(level(&cluster).severity, Severity::Ok);
         cluster["level"] = json!(1);
         assert_eq!(level(&cluster).severity, Severity::Warning);
-        // One that is silent may be older.
+        // An unresponsive node may run an older release.
         cluster["nodes"][1]["level"] = Value::Null;
         assert_eq!(level(&cluster).severity, Severity::Ok);
     }
 
     #[test]
-    fn who_is_open_to_others_is_told() {
+    fn reports_when_reachable_without_auth() {
         let said = |address: &str, is_on: bool| {
             let seen = json!({ "nodes": [{ "client_address": address }] });
             users(&seen, &json!({ "enabled": is_on })).why
@@ -208,14 +212,14 @@ mod tests {
     }
 
     #[test]
-    fn only_much_more_is_uneven() {
+    fn only_a_large_imbalance_causes_a_warning() {
         let well = seen(&[node(1, 6, 3), node(2, 6, 2), node(3, 4, 1)]);
         assert_eq!(balance(&well, false)[0].severity, Severity::Ok);
         let mut uneven = seen(&[node(1, 6, 3), node(2, 6, 3), node(3, 3, 0)]);
         let found = balance(&uneven, false);
         assert_eq!(found.len(), 2);
         assert_eq!(found[0].why, "node 2 has 6 replicas, node 3 has 3");
-        // It is to have none.
+        // A draining node is expected to have no replicas.
         uneven["nodes"][2]["state"] = json!("draining");
         assert_eq!(balance(&uneven, false)[0].severity, Severity::Ok);
         assert_eq!(balance(&uneven, true)[0].severity, Severity::Warning);

@@ -5,11 +5,11 @@ use super::samples::Samples;
 
 const MIB: f64 = 1_048_576.0;
 
-/// A finding while any leader has data left to convert.
+/// Returns a finding while any leader has data left to convert.
 pub(super) fn examine<'a>(nodes: impl Iterator<Item = &'a Samples>) -> Option<Finding> {
     let remaining = nodes.filter_map(|samples| samples.value("caucus_shard_unconverted_bytes"));
     let mib = (remaining.sum::<f64>() / MIB).ceil();
-    let progress = format!("in progress: about {mib} MiB remain; the cluster serves meanwhile");
+    let progress = format!("in progress: about {mib} MiB remain; the cluster keeps serving");
     (mib > 0.0).then(|| Finding::ok("data conversion", progress))
 }
 

@@ -1,17 +1,17 @@
-//! What the doctor says.
+//! The findings of `caucus doctor`.
 
 use std::fmt::Write as _;
 
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// How bad it is.
+/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Severity {
-    /// As it should be.
+    /// No problem.
     Ok,
-    /// All is served, but something is to be done.
+    /// All requests are served, but action is needed.
     Warning,
     /// Requests fail, or are about to.
     Critical,
@@ -27,20 +27,20 @@ impl Severity {
     }
 }
 
-/// Something that was looked at.
+/// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Finding {
-    /// What was looked at.
+    /// The name of the check.
     pub(super) what: String,
     pub(super) severity: Severity,
-    /// What was seen.
+    /// The observation.
     pub(super) why: String,
-    /// What to do about it.
+    /// The suggested fix.
     pub(super) remedy: Option<String>,
 }
 
 impl Finding {
-    /// All is well.
+    /// Returns a finding without a problem.
     pub(super) fn ok(what: &str, why: impl Into<String>) -> Finding {
         Finding {
             what: what.to_owned(),
@@ -50,7 +50,7 @@ impl Finding {
         }
     }
 
-    /// Something is to be done.
+    /// Returns a finding that needs action.
     pub(super) fn warning(what: &str, why: impl Into<String>, remedy: &str) -> Finding {
         Finding {
             severity: Severity::Warning,
@@ -59,7 +59,7 @@ impl Finding {
         }
     }
 
-    /// Something is to be done now.
+    /// Returns a finding that needs immediate action.
     pub(super) fn critical(what: &str, why: impl Into<String>, remedy: &str) -> Finding {
         Finding {
             severity: Severity::Critical,
@@ -68,18 +68,18 @@ impl Finding {
     }
 }
 
-/// The worst of all.
+/// Returns the highest severity of the findings.
 pub(super) fn worst(findings: &[Finding]) -> Severity {
     let all = findings.iter().map(|finding| finding.severity);
     all.max().unwrap_or(Severity::Ok)
 }
 
-/// For programs.
+/// Returns the findings as JSON.
 pub(super) fn answer(findings: &[Finding]) -> Value {
     json!({ "status": worst(findings), "findings": findings })
 }
 
-/// For eyes: a line for each, with what to do about it below.
+/// Formats the findings as text: one line each, with the remedy below it.
 pub(super) fn told(findings: &[Finding]) -> String {
     let width = findings.iter().map(|finding| finding.what.chars().count());
     let width = width.max().unwrap_or(0);
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_worst_decides_and_remedies_stand_below() {
+    fn worst_severity_wins_and_remedies_follow_their_findings() {
         assert_eq!(worst(&[]), Severity::Ok);
         let findings = [
             Finding::warning("clocks", "node 2 is ahead", "set it"),

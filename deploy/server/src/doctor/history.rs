@@ -1,4 +1,5 @@
-//! The disk space of history, apart from that of live data. The thresholds are those of the alert `CaucusHistoryLarge`.
+//! Checks the disk space that history uses, separately from live data. The thresholds match the alert
+//! `CaucusHistoryLarge`.
 
 use super::finding::Finding;
 use super::samples::Samples;
@@ -7,7 +8,7 @@ const CHECK: &str = "history";
 const MIB: f64 = 1_048_576.0;
 /// A smaller history causes no warning.
 const HISTORY_BYTES_MIN: f64 = 128.0 * MIB;
-/// The highest ratio of history to live data without a retention.
+/// The highest acceptable ratio of history to live data if no retention is set.
 const LIVE_RATIO_MAX: f64 = 10.0;
 /// The highest ratio of history to the free space above the reserve.
 const FREE_RATIO_MAX: f64 = 0.5;
@@ -22,7 +23,7 @@ struct Usage {
 }
 
 impl Usage {
-    /// `None` for a node without replicas, or of a release without these metrics.
+    /// Returns `None` for a node without replicas, or one whose release lacks these metrics.
     fn of(node: u64, samples: &Samples) -> Option<Usage> {
         let reserve = samples.value("caucus_engine_reserve_bytes")?;
         Some(Usage {

@@ -1,4 +1,4 @@
-//! The machine that a node runs on: its disk and its limits.
+//! Checks of the machine that a node runs on: its disk and its limits.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
@@ -23,14 +23,14 @@ const SPACE: &str = "disk space here";
 const FILES: &str = "open files here";
 const PORT: &str = "client port here";
 
-/// The disk is measured by so many syncs, for so long at most.
+/// The number of fsyncs in the disk test, which also has a time limit.
 const SYNCS: usize = 100;
 const SYNCS_FOR: Duration = Duration::from_secs(1);
-/// About what a small write of a group puts into the log.
+/// The approximate size that a small write adds to a group's log.
 const SYNCED_BYTES: usize = 4096;
-/// Each write of a client waits for one or two.
+/// The fsync latency that causes a warning. Each client write waits for one or two fsyncs.
 const SLOW: Duration = Duration::from_millis(50);
-/// Votes may come too late then, and a group can be without a leader.
+/// The critical fsync latency: votes may be persisted too late, which can leave a group without a leader.
 const TOO_SLOW: Duration = Duration::from_secs(1);
 const ASK_S: u64 = 2;
 
@@ -40,17 +40,17 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    /// An error if nothing is there.
+    /// Returns an error if the data directory does not exist.
     pub(super) fn of(config: Config) -> Result<Machine, Fatal> {
         let dir = &config.node.data_dir;
         match std::fs::metadata(dir) {
             Ok(found) if found.is_dir() => Ok(Machine { config }),
-            Ok(_) => Err(Fatal::setup(format!("{}: no directory", dir.display()))),
+            Ok(_) => Err(Fatal::setup(format!("{}: not a directory", dir.display()))),
             Err(error) => Err(Fatal::setup(format!("{}: {error}", dir.display()))),
         }
     }
 
-    /// Where its node listens for clients.
+    /// Returns the client URL of the local node.
     pub(super) fn endpoint(&self) -> String {
         let listens = self.config.listen.client;
         let ip = match listens.ip() {
@@ -62,7 +62,7 @@ impl Machine {
         format!("{scheme}://{}", SocketAddr::new(ip, listens.port()))
     }
 
-    /// Its disk and its limits. `tls`: for asking its node.
+    /// Checks the disk and the limits. `tls` is used to connect to the local node.
     pub(super) async fn examine(&self, tls: TlsArgs) -> Vec<Finding> {
         let dir = &self.config.node.data_dir;
         let disk = match sync_times(dir) {
@@ -72,14 +72,17 @@ impl Machine {
         vec![disk, self.space(), self.port(), self.files(tls).await]
     }
 
-    /// Not a fault by itself: a network may be closed to others.
+    /// Reports the exposure of the client port. A port without TLS is not a fault in itself, because the network may be
+    /// private.
     fn port(&self) -> Finding {
         let listens = self.config.listen.client;
         let said = match (self.config.tls.is_for_clients(), listens.ip().is_loopback()) {
-            (true, _) => "it speaks TLS".to_owned(),
-            (false, true) => "only this machine reaches it".to_owned(),
+            (true, _) => "TLS is enabled".to_owned(),
+            (false, true) => "reachable only from this machine".to_owned(),
             (false, false) => {
-                format!("{listens} is without TLS: whoever reaches it can read and write all keys")
+                format!(
+                    "{listens} is without TLS: any client that reaches it can read and write all keys"
+                )
             }
         };
         Finding::ok(PORT, said)
@@ -93,7 +96,7 @@ impl Machine {
         };
         let bytes = |blocks: u64| blocks as f64 * found.f_frsize as f64;
         let (free, all) = (bytes(found.f_bavail), bytes(found.f_blocks));
-        // As the storage keeps it.
+        // The reserve is capped in the same way as in the storage engine.
         let reserve = self.config.storage.free_space_reserve_bytes as f64;
         match room(free - reserve.min(all / 4.0), 0.0) {
             Some((severity, why, remedy)) => Finding {
@@ -107,7 +110,8 @@ impl Machine {
         }
     }
 
-    /// The node's own limit; if it doesn't run, the one that a node would have that is started from here.
+    /// Checks the node's open file limit or, if the node is not running, the limit that a node started from here would
+    /// have.
     async fn files(&self, tls: TlsArgs) -> Finding {
         let limit = match self.limit(tls).await {
             Some(limit) => limit,
@@ -117,10 +121,10 @@ impl Machine {
         match limit < wanted {
             true => Finding::warning(
                 FILES,
-                format!("{limit} may be open, and http.connections_max may need {wanted}"),
+                format!("the limit is {limit}, but http.connections_max may need {wanted}"),
                 "raise the limit (LimitNOFILE= in systemd, or `ulimit -Hn`), or lower http.connections_max",
             ),
-            false => Finding::ok(FILES, format!("{limit} may be open")),
+            false => Finding::ok(FILES, format!("the limit is {limit}")),
         }
     }
 
@@ -129,7 +133,7 @@ impl Machine {
             endpoints: vec![self.endpoint()],
             timeout: ASK_S,
             tls,
-            // Everybody may read them.
+            // Metrics require no authentication.
             sign_in: SignIn::default(),
         };
         let ask = Ask::new(Method::GET, "/metrics".to_owned());
@@ -139,7 +143,7 @@ impl Machine {
     }
 }
 
-/// How long syncs take, the fastest first.
+/// Measures fsync latencies, and returns them in ascending order.
 fn sync_times(dir: &Path) -> io::Result<Vec<Duration>> {
     let mut file = nameless(dir)?;
     let begun = Instant::now();
@@ -154,7 +158,7 @@ fn sync_times(dir: &Path) -> io::Result<Vec<Duration>> {
     Ok(times)
 }
 
-/// A file that is gone when it is closed, however this process ends.
+/// Creates an unlinked file, which disappears when it is closed, however this process exits.
 fn nameless(dir: &Path) -> io::Result<File> {
     let path = dir.join(format!(".doctor-{}", std::process::id()));
     let file = OpenOptions::new()
@@ -180,8 +184,7 @@ fn speed(times: Vec<Duration>) -> Finding {
         half if half >= SLOW => Severity::Warning,
         _ => return Finding::ok(DISK, why),
     };
-    let remedy =
-        "a write takes one or two of them: use a faster disk, or one that nobody else writes to";
+    let remedy = "each write waits for one or two syncs: use a faster or a dedicated disk";
     Finding {
         severity,
         ..Finding::warning(DISK, why, remedy)
@@ -191,8 +194,10 @@ fn speed(times: Vec<Duration>) -> Finding {
 fn unmeasured(what: &str, dir: &Path, error: &io::Error) -> Finding {
     let why = format!("{}: {error}", dir.display());
     let remedy = match error.kind() {
-        ErrorKind::PermissionDenied => "run this as the user of the node, who may write there",
-        _ => "see the disk and how it is mounted: a node can't write there either",
+        ErrorKind::PermissionDenied => {
+            "run this command as the node's user, which has write permission on the directory"
+        }
+        _ => "check the disk and its mount options: a node cannot write there either",
     };
     Finding::warning(what, why, remedy)
 }
@@ -202,18 +207,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_measurement_leaves_nothing() {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let times = sync_times(dir.path()).expect("it can be written");
+    fn disk_test_leaves_no_files() {
+        let dir = tempfile::tempdir().expect("failed to create a temporary directory");
+        let times = sync_times(dir.path()).expect("failed to measure fsync latency");
         assert!(!times.is_empty() && times.is_sorted());
         assert_eq!(
-            std::fs::read_dir(dir.path()).expect("it is there").count(),
+            std::fs::read_dir(dir.path())
+                .expect("failed to list the directory")
+                .count(),
             0
         );
     }
 
     #[test]
-    fn the_middle_sync_decides() {
+    fn median_fsync_latency_determines_severity() {
         let times = |ms: [u64; 3]| speed(ms.map(Duration::from_millis).into());
         assert_eq!(times([1, 2, 900]).severity, Severity::Ok);
         assert_eq!(times([1, 70, 90]).severity, Severity::Warning);
@@ -221,14 +228,14 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_asked_where_it_listens() {
+    fn endpoint_follows_the_listen_address() {
         for (listens, asked) in [
             ("0.0.0.0:1", "http://127.0.0.1:1"),
             ("[::]:1", "http://[::1]:1"),
             ("10.0.0.1:1", "http://10.0.0.1:1"),
         ] {
             let mut config = Config::default();
-            config.listen.client = listens.parse().expect("an address");
+            config.listen.client = listens.parse().expect("the address is valid");
             assert_eq!(Machine { config }.endpoint(), asked);
         }
     }

@@ -1,4 +1,4 @@
-//! `caucus doctor`: what is wrong with a cluster, and with this machine if a node is on it, and what to do about it.
+//! `caucus doctor`: diagnoses a cluster, and this machine if it runs a node, and suggests fixes.
 //!
 //! ```text
 //!   GET /v1/cluster ─────▶ cluster  ─┐
@@ -31,8 +31,8 @@ const ENDPOINT: &str = "http://127.0.0.1:7400";
 /// Options of `caucus doctor`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Nodes of the cluster, `http://HOST:PORT`, separated by commas; any of them does. Without it: the node of this machine
-    /// that the configuration names, or `http://127.0.0.1:7400`.
+    /// Comma-separated node URLs, `http://HOST:PORT`; any node is sufficient. The default is the local node from the
+    /// configuration, or `http://127.0.0.1:7400`.
     #[arg(
         long,
         env = caucus_cli::endpoints::variable("CAUCUS_ENDPOINTS"),
@@ -42,32 +42,32 @@ pub struct Args {
     )]
     endpoints: Vec<String>,
 
-    /// Time for one request, in seconds.
+    /// The timeout of one request, in seconds.
     #[arg(long, default_value_t = 10, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     timeout: u64,
 
-    /// For https.
+    /// The TLS options for https endpoints.
     #[command(flatten)]
     tls: TlsArgs,
 
-    /// Who asks.
+    /// The credentials.
     #[command(flatten)]
     sign_in: SignIn,
 
-    /// Form of the answer.
+    /// The output format.
     #[arg(short, long, value_enum, default_value = "table")]
     output: Form,
 
-    /// Time for which the metrics of the nodes are watched, in seconds.
+    /// The time for which the nodes' metrics are sampled, in seconds.
     #[arg(long, default_value_t = 3, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3600))]
     watch: u64,
 
-    /// A node on this machine: with --config or --data-dir its disk and limits are looked at too.
+    /// The local node. With --config or --data-dir, its disk and limits are checked too.
     #[command(flatten)]
     config: ConfigArgs,
 }
 
-/// Looks at all, and says what it has found; the exit code is 1 if something is wrong.
+/// Runs all checks and prints the findings. The exit code is 1 if there is a problem.
 pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     let machine = match args.config.names_a_node() {
         true => Some(Machine::of(args.config.read()?)?),
@@ -86,7 +86,7 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     };
     let watch = Duration::from_secs(args.watch);
     let mut findings = cluster::examine(&cluster, watch).await?;
-    // Last: the nodes on the same disk feel it.
+    // The machine is checked last, because the disk test affects the nodes on the same disk.
     if let Some(machine) = machine {
         findings.extend(machine.examine(cluster.tls).await);
     }

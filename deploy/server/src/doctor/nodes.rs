@@ -1,4 +1,4 @@
-//! Each node as it tells of itself, at two times.
+//! Scrapes the metrics of each node twice.
 
 use std::time::Duration;
 
@@ -10,14 +10,14 @@ use tokio::time::Instant;
 
 use super::samples::{Samples, Span};
 
-/// A node that says nothing for so long isn't waited for.
+/// The maximum timeout of a scrape, in seconds.
 const PATIENCE_S: u64 = 5;
 
-/// A node that was asked.
+/// A node that was scraped.
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) number: u64,
-    /// Its metrics, or why there are none.
+    /// The node's metrics, or the error of the scrape.
     pub(super) told: Result<Told, String>,
 }
 
@@ -25,13 +25,13 @@ pub(super) struct Node {
 #[derive(Debug, Default)]
 pub(super) struct Told {
     pub(super) span: Span,
-    /// Its clock, in seconds, against one that all nodes are held against.
+    /// The node's clock in seconds, relative to a reference that all nodes share.
     pub(super) clock: Option<f64>,
-    /// It may be off by so much: the way of the answer.
+    /// The uncertainty of `clock`: half of the round-trip time.
     pub(super) uncertain: f64,
 }
 
-/// Asks all nodes of an answer of `/v1/cluster` that aren't known to be silent, twice.
+/// Scrapes each node in a `/v1/cluster` response twice, except for suspect nodes.
 pub(super) async fn watch(cluster: &Value, asked: &Cluster, watch: Duration) -> Vec<Node> {
     let begun = Instant::now();
     let nodes = cluster["nodes"].as_array().into_iter().flatten();
@@ -73,7 +73,7 @@ struct Look {
     uncertain: f64,
 }
 
-/// One look at one node. `begun`: the clock that theirs are held against. It speaks TLS if the node does that was asked for the others.
+/// Scrapes one node. `begun` is the reference for comparing clocks. TLS is used if the configured endpoints use it.
 async fn look(address: &str, asked: &Cluster, begun: Instant) -> Result<Look, String> {
     let is_tls = |endpoint: &String| endpoint.starts_with("https:");
     let scheme = match asked.endpoints.iter().any(is_tls) {

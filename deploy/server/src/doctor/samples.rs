@@ -1,6 +1,6 @@
-//! The numbers of a node at one time, as `/metrics` has them.
+//! The samples of one scrape of a node's `/metrics`.
 
-/// One number with its labels, as they are written.
+/// One sample, with its labels as raw text.
 #[derive(Debug)]
 struct Sample {
     name: String,
@@ -8,12 +8,12 @@ struct Sample {
     value: f64,
 }
 
-/// All of them.
+/// All samples of a scrape.
 #[derive(Debug, Default)]
 pub(super) struct Samples(Vec<Sample>);
 
 impl Samples {
-    /// Reads Prometheus' text format; what isn't a number is passed over.
+    /// Parses the Prometheus text format, and skips lines without a numeric value.
     pub(super) fn read(text: &str) -> Samples {
         let lines = text.lines().filter(|line| !line.starts_with('#'));
         let samples = lines.filter_map(|line| {
@@ -28,13 +28,13 @@ impl Samples {
         Samples(samples.collect())
     }
 
-    /// A number without labels, if it is there.
+    /// Returns the value of a metric without labels, if it exists.
     pub(super) fn value(&self, name: &str) -> Option<f64> {
         let sample = self.0.iter().find(|sample| sample.name == name);
         sample.map(|sample| sample.value)
     }
 
-    /// The sum of all series of a name whose labels are as wanted.
+    /// Returns the sum of all series of a metric whose labels match.
     pub(super) fn sum(&self, name: &str, is_wanted: impl Fn(&str) -> bool) -> f64 {
         let samples = self.0.iter().filter(|sample| sample.name == name);
         let wanted = samples.filter(|sample| is_wanted(&sample.labels));
@@ -42,7 +42,7 @@ impl Samples {
     }
 }
 
-/// Two looks at a node, some time apart.
+/// Two scrapes of a node, some time apart.
 #[derive(Debug, Default)]
 pub(super) struct Span {
     pub(super) before: Samples,
@@ -50,14 +50,14 @@ pub(super) struct Span {
 }
 
 impl Span {
-    /// How much a counter has risen; a node that was started meanwhile has begun anew.
+    /// Returns the increase of a counter, allowing for a reset by a restart.
     pub(super) fn rise(&self, name: &str, is_wanted: impl Fn(&str) -> bool) -> f64 {
         let now = self.now.sum(name, &is_wanted);
         let before = self.before.sum(name, &is_wanted);
         if now < before { now } else { now - before }
     }
 
-    /// How many values of a histogram were above one of its bounds, and how many there were.
+    /// Returns the number of a histogram's observations above a bucket bound, and the total number.
     pub(super) fn above(
         &self,
         histogram: &str,
@@ -88,7 +88,7 @@ mod tests {
         b 3\n";
 
     #[test]
-    fn numbers_of_a_span_are_told_apart() {
+    fn increases_are_computed_between_two_scrapes() {
         let span = Span {
             before: Samples::read(BEFORE),
             now: Samples::read(NOW),
@@ -97,7 +97,7 @@ mod tests {
         assert_eq!(span.above("a_seconds", 0.5, keys), (2.0, 8.0));
         assert_eq!(span.now.value("b"), Some(3.0));
         assert_eq!(span.now.value("c"), None);
-        // It was started again.
+        // The counter was reset by a restart.
         assert_eq!(span.rise("b", |_| true), 3.0);
     }
 }

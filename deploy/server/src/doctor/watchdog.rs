@@ -1,19 +1,19 @@
-//! Numbers of the nodes that tell of trouble: the bounds are those of the alerts in `deploy/prometheus`.
+//! Checks of the nodes' metrics. The thresholds match the alerts in `deploy/prometheus`.
 
 use super::finding::{Finding, Severity};
 use super::nodes::{Node, Told};
 
-/// Clocks that differ by more than this are wrong.
+/// The maximum acceptable clock skew between nodes.
 const CLOCKS_APART_S: f64 = 1.0;
-/// A sync that takes longer is slow.
+/// The latency above which an fsync counts as slow.
 const SYNC_S: f64 = 0.25;
-/// So is a read or a write.
+/// The latency above which a read or write counts as slow.
 const REQUEST_S: f64 = 0.5;
-/// Fewer of something may be chance.
+/// The minimum number of events for a finding. Fewer may be chance.
 const SEEN_MIN: f64 = 3.0;
-/// The part of all that may be so.
+/// The maximum acceptable fraction of slow or failed events.
 const SHARE_MAX: f64 = 0.01;
-/// Less room than this is soon used up, or than a tenth of what is there.
+/// The free space below which a warning is raised. The threshold is a tenth of the used space if that is larger.
 const ROOM_MIN: f64 = 256.0 * MIB;
 const MIB: f64 = 1_048_576.0;
 const FILES_SHARE_MAX: f64 = 0.8;
@@ -21,29 +21,30 @@ const EXPIRES: &str = "caucus_tls_certificate_expires_seconds";
 const EXPIRES_SOON_DAYS: f64 = 14.0;
 const DAY_S: f64 = 86_400.0;
 
-/// How bad something is, what was seen and what to do about it.
+/// A problem: its severity, the observation and the remedy.
 type Trouble = (Severity, String, &'static str);
 
-/// Something that is looked at on each node.
+/// A check that runs on each node.
 struct Check {
     what: &'static str,
-    /// What is said if no node has trouble with it.
+    /// The message if no node has a problem.
     well: &'static str,
     trouble: fn(&Told) -> Option<Trouble>,
-    /// A node that is away gives the others this trouble, and is told of already.
+    /// Whether the check is skipped while a node is down. Such a node is already reported, and would trigger this check
+    /// on the others.
     needs_all: bool,
 }
 
 const CHECKS: [Check; 7] = [
     Check {
         what: "disks",
-        well: "they keep up with what is written",
+        well: "all disks keep up with the writes",
         trouble: disk,
         needs_all: false,
     },
     Check {
         what: "disk space",
-        well: "there is room on all nodes",
+        well: "all nodes have enough free space",
         trouble: space,
         needs_all: false,
     },
@@ -55,31 +56,31 @@ const CHECKS: [Check; 7] = [
     },
     Check {
         what: "certificates",
-        well: "none of the nodes' expires soon",
+        well: "no node certificate expires soon",
         trouble: certificates,
         needs_all: false,
     },
     Check {
         what: "requests",
-        well: "none failed or was slow while we looked",
+        well: "no requests failed or were slow during the check",
         trouble: requests,
         needs_all: false,
     },
     Check {
         what: "leaders",
-        well: "they stayed while we looked",
+        well: "leaders were stable during the check",
         trouble: leaders,
         needs_all: true,
     },
     Check {
         what: "network",
-        well: "all nodes answer, and reach each other",
+        well: "all nodes respond and reach each other",
         trouble: network,
         needs_all: true,
     },
 ];
 
-/// What all of them tell together. `is_whole`: none is known to be silent.
+/// Runs all checks on all nodes. `is_whole` is true if no node is known to be unresponsive.
 pub(super) fn examine(nodes: &[Node], is_whole: bool) -> Vec<Finding> {
     let mut found: Vec<Finding> = nodes.iter().filter_map(silent).collect();
     let is_whole = is_whole && found.is_empty();
@@ -116,14 +117,14 @@ fn silent(node: &Node) -> Option<Finding> {
     Some(Finding::warning(
         "network",
         format!(
-            "node {} doesn't answer where it tells clients to come to: {why}",
+            "node {} does not respond at its advertised client address: {why}",
             node.number
         ),
-        "see that it runs, that no firewall is between, and listen.advertise_client on it",
+        "check that the node is running, that no firewall blocks it, and its listen.advertise_client",
     ))
 }
 
-/// The clocks that differ most.
+/// Checks the largest clock skew between any two nodes.
 fn clocks(told: &[(u64, &Told)]) -> Option<Finding> {
     let clocks = told.iter();
     let clocks = clocks.filter_map(|(number, told)| Some((*number, told.clock?, told.uncertain)));
@@ -142,29 +143,30 @@ fn clocks(told: &[(u64, &Told)]) -> Option<Finding> {
             "the clock of node {} is {apart:.1} s ahead of that of node {}",
             last.0, first.0
         ),
-        "let an NTP service set both (`timedatectl set-ntp true`); ages of the past and of messages go by them",
+        "synchronize both with NTP (`timedatectl set-ntp true`); the ages of history and of messages \
+         depend on the clocks",
     ))
 }
 
 fn disk(told: &Told) -> Option<Trouble> {
     let value = |name| told.span.now.value(name).unwrap_or(0.0);
-    let remedy = "see docs/storage.md, slow disks; or take its replicas away: caucus node drain";
+    let remedy = "see docs/operate/storage.md, slow disks; or move the node's replicas away: caucus node drain";
     let warning = |why: String| Some((Severity::Warning, why, remedy));
     if value("caucus_engine_stopped_writes") > 0.0 {
-        return warning("writes wait until the disk has caught up".to_owned());
+        return warning("writes are stalled until the disk catches up".to_owned());
     }
     if value("caucus_engine_delayed_write_bytes") > 0.0 {
-        return warning("writes are slowed down: the disk doesn't keep up".to_owned());
+        return warning("writes are throttled because the disk does not keep up".to_owned());
     }
     let running = value("caucus_engine_running_sync_seconds");
     if running > 1.0 {
-        return warning(format!("a sync has been under way for {running:.1} s"));
+        return warning(format!("a sync has been running for {running:.1} s"));
     }
     let errors = "caucus_engine_background_errors_total";
     let errors = told.span.rise(errors, |_| true);
     if errors > 0.0 {
         return warning(format!(
-            "{errors} flushes or compactions failed while we looked"
+            "{errors} flushes or compactions failed during the check"
         ));
     }
     let syncs = told
@@ -178,7 +180,7 @@ fn space(told: &Told) -> Option<Trouble> {
     let value = |name| told.span.now.value(name);
     let free = value("caucus_engine_free_bytes")?;
     let used = value("caucus_engine_disk_bytes")? + value("caucus_engine_wal_bytes")?;
-    // In memory there are no files, and nothing to run full.
+    // The memory engine has no files and cannot fill a disk.
     if used == 0.0 {
         return None;
     }
@@ -188,7 +190,7 @@ fn space(told: &Told) -> Option<Trouble> {
     )
 }
 
-/// Whether so many bytes are enough where so many are used.
+/// Returns a problem if `left` bytes of free space are too few for `used` bytes of data.
 pub(super) fn room(left: f64, used: f64) -> Option<Trouble> {
     let remedy =
         "discard history (`caucus compact --keep 1h`, history.keep_seconds), or enlarge the disk";
@@ -217,9 +219,10 @@ fn certificates(told: &Told) -> Option<Trouble> {
     };
     let left = ["client", "peer"].into_iter().filter_map(left);
     let (port, days) = left.min_by(|a, b| a.1.total_cmp(&b.1))?;
-    let remedy = "put a new one in its place: it is read again by itself, see docs/security.md";
+    let remedy = "replace the certificate file, which is reloaded automatically; see docs/operate/security.md";
     if days <= 0.0 {
-        let why = format!("the certificate of its {port} port has expired: nobody can connect");
+        let why =
+            format!("the certificate of its {port} port has expired: all new connections fail");
         return Some((Severity::Critical, why, remedy));
     }
     let why = format!("the certificate of its {port} port expires in {days:.1} days");
@@ -228,17 +231,16 @@ fn certificates(told: &Told) -> Option<Trouble> {
 
 fn requests(told: &Told) -> Option<Trouble> {
     const ALL: &str = "caucus_http_requests_total";
-    // Probes say no on purpose.
+    // Readiness probes fail by design.
     let is_request = |labels: &str| !labels.contains("route=\"/readyz\"");
     let has_failed = |labels: &str| is_request(labels) && labels.contains("code=\"5");
     let failed = told.span.rise(ALL, has_failed);
     if let Some((failed, all)) = many((failed, told.span.rise(ALL, is_request))) {
         let why = format!("{failed} of {all} requests failed");
-        let remedy =
-            "see the other findings; its metrics say which: caucus_http_requests_total by code";
+        let remedy = "see the other findings, and the node's caucus_http_requests_total by code";
         return Some((Severity::Critical, why, remedy));
     }
-    // Others wait for something on purpose: locks, watches.
+    // Other requests, such as locks and watches, block by design.
     let of_keys = |labels: &str| {
         let routes = ["/v1/kv", "/v1/batch", "/v1/txn"];
         routes.iter().any(|route| labels.contains(route))
@@ -246,19 +248,19 @@ fn requests(told: &Told) -> Option<Trouble> {
     let seconds = "caucus_http_request_duration_seconds";
     let (slow, all) = many(told.span.above(seconds, REQUEST_S, of_keys))?;
     let why = format!("{slow} of {all} reads and writes took longer than {REQUEST_S} s");
-    let remedy = "see what is asked for most (`caucus top`), and the disks";
+    let remedy = "check for hot spots (`caucus top`) and slow disks";
     Some((Severity::Warning, why, remedy))
 }
 
-/// Some of all, if they are more than chance.
+/// Returns the counts if they exceed both the absolute and the relative threshold.
 fn many((some, all): (f64, f64)) -> Option<(f64, f64)> {
     (some >= SEEN_MIN && some > SHARE_MAX * all).then_some((some, all))
 }
 
 fn leaders(told: &Told) -> Option<Trouble> {
     let changes = told.span.rise("caucus_raft_leader_changes_total", |_| true);
-    let why = format!("{changes} groups got another leader while we looked");
-    let remedy = "if that goes on, see the network, and whether machines stand still for long";
+    let why = format!("{changes} groups changed their leader during the check");
+    let remedy = "if this persists, check the network and whether machines pause for long periods";
     (changes >= SEEN_MIN).then_some((Severity::Warning, why, remedy))
 }
 
@@ -267,9 +269,8 @@ fn network(told: &Told) -> Option<Trouble> {
     let failed = told
         .span
         .rise("caucus_peer_connect_seconds_count", has_failed);
-    let why = format!("{failed} attempts to reach other nodes failed while we looked");
-    let remedy =
-        "see that no firewall is between their peer addresses: `caucus node list` has them";
+    let why = format!("{failed} attempts to reach other nodes failed during the check");
+    let remedy = "check that no firewall blocks the peer addresses, which `caucus node list` shows";
     (failed > 0.0).then_some((Severity::Warning, why, remedy))
 }
 
@@ -301,13 +302,13 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_off_is_named() {
+    fn clock_skew_is_reported_with_its_nodes() {
         let found = |clocks: [f64; 3]| {
             let nodes: Vec<Node> = (1..).zip(clocks).map(|(n, clock)| node(n, clock)).collect();
             let mut found = examine(&nodes, true).into_iter();
             found
                 .find(|finding| finding.what == "clocks")
-                .expect("they are looked at")
+                .expect("the clocks are checked")
         };
         let well = found([100.0, 100.2, 99.9]);
         assert_eq!(
@@ -322,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn each_trouble_is_seen_and_nothing_else() {
+    fn each_check_fires_only_on_its_problem() {
         type Trouble = fn(&Told) -> Option<super::Trouble>;
         let engine = "caucus_engine_disk_bytes 1e9\ncaucus_engine_wal_bytes 1e6\ncaucus_engine_reserve_bytes 1e8\n";
         for (trouble, well, ill) in [
@@ -374,13 +375,16 @@ mod tests {
         ] {
             assert_eq!(trouble(&told("", well)), None, "{well}");
             assert!(trouble(&told("", ill)).is_some(), "{ill}");
-            // It was so long before.
+            // Without an increase between the scrapes, only gauges trigger a finding.
             let passed = trouble(&told(ill, ill)).is_some();
             let lasts = ["engine", "process", "certificate"]
                 .iter()
                 .any(|lasts| ill.contains(lasts));
             assert_eq!(passed, lasts, "{ill}");
         }
-        assert_eq!(room(0.0, 1.0).expect("it is full").0, Severity::Critical);
+        assert_eq!(
+            room(0.0, 1.0).expect("a full disk is reported").0,
+            Severity::Critical
+        );
     }
 }

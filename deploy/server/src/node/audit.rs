@@ -1,4 +1,4 @@
-//! The file that says who did what.
+//! The writer of the audit log.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
@@ -11,22 +11,22 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
-/// Lines that are written together.
+/// The maximum number of lines in one write.
 const TOGETHER_MAX: usize = 1000;
-/// After a disk has refused them.
+/// The retry delay after a failed write.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// For what is left when the node stops.
+/// The timeout for flushing the remaining lines at shutdown.
 const REST_MAX: Duration = Duration::from_secs(2);
 
-/// Writes what the node's clients do.
+/// The task that writes the audit log.
 pub(super) struct Log(JoinHandle<()>);
 
 impl Log {
-    /// Where the lines are to go; nothing, if no file is configured.
+    /// Opens the audit log and starts its writer. Returns `None` if no file is configured.
     ///
     /// # Errors
     ///
-    /// The file can't be written.
+    /// The file cannot be opened for writing.
     pub(super) fn open(path: &Path) -> io::Result<Option<(Audit, Log)>> {
         if path.as_os_str().is_empty() {
             return Ok(None);
@@ -37,10 +37,10 @@ impl Log {
         Ok(Some((audit, Log(writing))))
     }
 
-    /// Waits for the last lines.
+    /// Waits until the remaining lines are written.
     pub(super) async fn end(self) {
         if timeout(REST_MAX, self.0).await.is_err() {
-            tracing::warn!("the last lines of the audit file may be missing");
+            tracing::warn!("timed out flushing the audit file; its last lines may be missing");
         }
     }
 }
@@ -67,9 +67,9 @@ async fn write(path: PathBuf, mut file: File, mut lines: mpsc::Receiver<String>)
             file = kept;
             match done {
                 Ok(()) => break,
-                // Nothing is left out: when too many wait, clients wait too.
+                // No line is dropped: a full queue applies backpressure to clients.
                 Err(error) => {
-                    tracing::error!(%error, "the audit file cannot be written");
+                    tracing::error!(%error, "failed to write the audit file; retrying");
                     sleep(AGAIN_AFTER).await;
                 }
             }
@@ -77,7 +77,7 @@ async fn write(path: PathBuf, mut file: File, mut lines: mpsc::Receiver<String>)
     }
 }
 
-/// Appends, to a new file if somebody has moved the old one away.
+/// Appends to the log, and opens a new file if the old one has been rotated.
 fn write_all(path: &Path, file: &mut File, text: &[u8]) -> io::Result<()> {
     let place = |seen: std::fs::Metadata| (seen.dev(), seen.ino());
     let is_there = std::fs::metadata(path).map(place).ok();
@@ -92,17 +92,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_was_moved_is_left_alone() {
+    fn rotated_file_is_replaced_by_a_new_one() {
         let dir = tempfile::tempdir().expect("a directory");
         let (path, old) = (dir.path().join("audit"), dir.path().join("audit.1"));
-        let mut file = append_to(&path).expect("it can be written");
-        let mut write =
-            |text: &str| write_all(&path, &mut file, text.as_bytes()).expect("the same");
+        let mut file = append_to(&path).expect("failed to open the file");
+        let mut write = |text: &str| {
+            write_all(&path, &mut file, text.as_bytes()).expect("failed to write the file")
+        };
         write("a\n");
-        std::fs::rename(&path, &old).expect("it is there");
+        std::fs::rename(&path, &old).expect("failed to rename the file");
         write("b\n");
         write("c\n");
-        let read = |path: &Path| std::fs::read_to_string(path).expect("it is there");
+        let read = |path: &Path| std::fs::read_to_string(path).expect("failed to read the file");
         assert_eq!(
             (read(&old), read(&path)),
             ("a\n".to_owned(), "b\nc\n".to_owned())

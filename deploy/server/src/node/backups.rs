@@ -1,7 +1,7 @@
-//! Scheduled backups. The leader of the placement group makes them, so one node does at a time.
+//! Scheduled backups. The leader of the placement group creates them, so only one node does at a time.
 //!
-//! No backup error stops or blocks the node: the destination and the key file are opened for each attempt, off the runtime's
-//! threads, and a panic only fails that attempt.
+//! No backup error stops or blocks the node: the destination and the key file are opened for each attempt, off the
+//! runtime's threads, and a panic only fails that attempt.
 
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config;
 
-/// The interval between two checks whether this node is the leader.
+/// The interval between checks of whether this node is the leader.
 const LEADER_CHECK_EVERY: Duration = Duration::from_millis(500);
 /// The delay before the next attempt while another writer holds the destination.
 const BUSY_RETRY_AFTER: Duration = Duration::from_secs(10);
@@ -39,17 +39,17 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 const NO_RESPONSE: &str = "the backup destination or the key file does not respond";
 
 caucus_metrics::table! {
-    /// When the last backup was made that this node knows of, in seconds of Unix time; before the first, when the node began to wait for it
+    /// Unix time of the last known backup; before the first one, when this node became responsible
     SUCCESS = describe_gauge "caucus_backup_success_time_seconds" in Seconds;
-    /// Time between two backups, as configured
+    /// Configured interval between backups
     INTERVAL = describe_gauge "caucus_backup_interval_seconds" in Seconds;
-    /// Backups that failed
+    /// Failed backups
     FAILURES = describe_counter "caucus_backup_failures_total" in Count;
-    /// Bytes that were written to where backups go
+    /// Bytes written to the backup destination
     WRITTEN = describe_counter "caucus_backup_written_bytes_total" in Bytes;
 }
 
-/// The destination and the times of backups.
+/// The destination and the schedule of backups.
 #[derive(Clone)]
 pub(super) struct Schedule {
     config: config::Backup,
@@ -58,7 +58,7 @@ pub(super) struct Schedule {
     failure: watch::Sender<Option<String>>,
 }
 
-/// What a node remembers while it is the leader.
+/// The state of a node while it is the leader.
 #[derive(Default)]
 struct Term {
     /// Whether an attempt has listed the destination.
@@ -85,15 +85,17 @@ impl Schedule {
         }))
     }
 
-    /// The cause of the last failed attempt; `None` after a success, and while another node makes the backups.
+    /// Returns the cause of the last failed attempt; `None` after a success, and while another node creates the
+    /// backups.
     pub(super) fn failure(&self) -> watch::Receiver<Option<String>> {
         self.failure.subscribe()
     }
 
-    /// The response of `GET /v1/backups`, which the console shows.
+    /// Returns the handler of `GET /v1/backups`, whose response the console shows.
     pub(super) fn told(&self) -> Backups {
         let this = self.clone();
-        // One listing at a time, even after its request has timed out: a hung file server must not collect threads.
+        // Allow one listing at a time, even after its request has timed out, so that a hung file server cannot
+        // accumulate blocked threads.
         let listings = Arc::new(Semaphore::new(1));
         Arc::new(move || {
             let (this, listings) = (this.clone(), listings.clone());
@@ -122,7 +124,7 @@ impl Schedule {
         })
     }
 
-    /// Makes backups whenever this node is the leader, until `shutdown`.
+    /// Creates backups whenever this node is the leader, until `shutdown`.
     pub(super) async fn run(
         self,
         frontend: Frontend,
@@ -141,7 +143,7 @@ impl Schedule {
         Duration::from_secs(self.config.every_minutes * 60)
     }
 
-    /// Logs wrong settings at the start, and not only when this node becomes the leader.
+    /// Logs invalid settings at startup, and not only when this node becomes the leader.
     async fn check_settings(&self) {
         if let Err(error) = self.key().await.and(self.place().await) {
             tracing::warn!(%error, "backups on this node will fail");
@@ -169,7 +171,7 @@ impl Schedule {
         Ok((place, inventory))
     }
 
-    /// Waits until this node is the leader, or until it is not.
+    /// Waits until this node is the leader or, if `is_wanted` is false, until it is not.
     async fn until_leader(&self, router: &Router, node: NodeId, is_wanted: bool) {
         loop {
             if let Some(map) = router.map() {
@@ -194,7 +196,7 @@ impl Schedule {
                 let pause = tokio::select! {
                     pause = &mut attempt => pause,
                     () = &mut deposed => {
-                        // The backup under way is completed: an abandoned claim would delay the next leader.
+                        // Finish the backup in progress, because an abandoned claim would delay the next leader.
                         self.resign();
                         attempt.await;
                         break;
@@ -207,7 +209,7 @@ impl Schedule {
         }
     }
 
-    /// Leaves the reports on backups to the leader.
+    /// Clears this node's backup status, which only the leader reports.
     fn resign(&self) {
         gauge!(SUCCESS).set(0.0);
         self.failure.send_replace(None);
@@ -219,7 +221,7 @@ impl Schedule {
         self.failure.send_replace(Some(error));
     }
 
-    /// Makes a backup if one is due, and returns the time until the next attempt.
+    /// Creates a backup if one is due, and returns the time until the next attempt.
     async fn attempt(&self, source: &Here, term: &mut Term) -> Duration {
         let done = AssertUnwindSafe(self.back_up(source, term)).catch_unwind();
         let panicked = |_| Err("the backup panicked: see the log of the node".to_owned());
@@ -299,15 +301,15 @@ impl Schedule {
             let before = now_ms.saturating_sub(self.config.keep_days * 86_400_000);
             for old in caucus_backup::expired(own, before) {
                 let removed = place.remove(&old.id).await;
-                removed.map_err(|error| format!("an expired backup cannot be deleted: {error}"))?;
+                removed.map_err(|error| format!("cannot delete an expired backup: {error}"))?;
             }
         }
         Ok(Some(self.interval().saturating_sub(started.elapsed())))
     }
 }
 
-/// Runs blocking work on a thread of its own. The runtime waits for its blocking pool when the node stops, and a hung file server
-/// would keep it waiting.
+/// Runs blocking work on a dedicated thread. The runtime waits for its blocking pool when the node stops, so a hung
+/// file server would block the shutdown.
 async fn detached<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
@@ -319,7 +321,7 @@ async fn detached<T: Send + 'static>(
     receiver.await.unwrap_or_else(panicked)
 }
 
-/// The cluster of this node.
+/// This node's cluster as the source of a backup.
 struct Here(Frontend, Router);
 
 impl Here {

@@ -1,4 +1,4 @@
-//! TLS between nodes: both sides always show a certificate.
+//! Mutual TLS between nodes.
 
 use std::io;
 use std::sync::Arc;
@@ -14,16 +14,17 @@ use tokio::time::{sleep, timeout};
 use super::traffic::Counted;
 use crate::config::{PeerTls, Tls};
 
-/// Who needs longer to show its certificate is cut.
+/// The timeout of a TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
-/// Handshakes under way.
+/// The maximum number of concurrent handshakes.
 const HANDSHAKES_MAX: usize = 64;
-/// After the system had no connection to give.
+/// The backoff after `accept` fails.
 const PAUSE: Duration = Duration::from_millis(50);
-/// A node that has sent a part of so few bytes sends the rest at once.
+/// The delay before peeking again at an incomplete record header. A peer that has sent part of so few bytes sends the
+/// rest immediately.
 const REST: Duration = Duration::from_millis(5);
 
-/// The way to other nodes.
+/// Returns the network for outbound peer connections.
 pub(super) fn net(tls: &Tls, plain: TcpNet) -> Result<Arc<dyn Net>, caucus_tls::Error> {
     match (tls.peers, tls.for_peers()) {
         (PeerTls::Use | PeerTls::Only, Some((_, files))) => Ok(Arc::new(Counted::new(TlsNet {
@@ -34,7 +35,7 @@ pub(super) fn net(tls: &Tls, plain: TcpNet) -> Result<Arc<dyn Net>, caucus_tls::
     }
 }
 
-/// Who lets other nodes in through TLS, if that is spoken.
+/// Returns the TLS acceptor for peers, unless peer TLS is off.
 pub(super) fn acceptor(tls: &Tls) -> Result<Option<Arc<Acceptor>>, caucus_tls::Error> {
     let files = tls.for_peers().map(|(files, _)| files);
     files
@@ -42,7 +43,7 @@ pub(super) fn acceptor(tls: &Tls) -> Result<Option<Arc<Acceptor>>, caucus_tls::E
         .transpose()
 }
 
-/// The port for other nodes.
+/// Returns the listener of the peer port.
 pub(super) fn listener(
     tls: &Tls,
     acceptor: Option<Arc<Acceptor>>,
@@ -83,7 +84,7 @@ fn worded(error: &io::Error) -> io::Error {
 
 type Come = (Box<dyn Socket>, String);
 
-/// Connections whose handshake is over.
+/// A listener that yields connections after their handshake.
 struct TlsListener {
     come: mpsc::Receiver<io::Result<Come>>,
 }
@@ -102,7 +103,7 @@ struct Takes {
     takes_plain: bool,
 }
 
-/// Takes connections until nobody wants them any more. One that is slow to show its certificate holds up no other.
+/// Accepts connections until the listener is dropped. A slow handshake does not delay other connections.
 async fn take_all(port: TcpListener, takes: Arc<Takes>, taken: mpsc::Sender<io::Result<Come>>) {
     let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     while let Ok(permit) = permits.clone().acquire_owned().await {
@@ -124,7 +125,11 @@ async fn take_all(port: TcpListener, takes: Arc<Takes>, taken: mpsc::Sender<io::
         tokio::spawn(async move {
             let _permit = permit;
             let port = stream.local_addr().ok().map(|address| address.port());
-            let late = |_| Err(io::Error::other("the peer did not finish it in time"));
+            let late = |_| {
+                Err(io::Error::other(
+                    "the peer did not complete the handshake in time",
+                ))
+            };
             match timeout(HANDSHAKE_MAX, takes.take(stream))
                 .await
                 .unwrap_or_else(late)
@@ -146,8 +151,8 @@ impl Takes {
     }
 }
 
-/// A record of a handshake begins with its kind and the version. As the length of a frame that would be over 64 KiB, and a
-/// link begins with a short one.
+/// Detects a TLS handshake record by its content type and version. Read as a frame length, these bytes would exceed 64
+/// KiB, and a plaintext link starts with a short frame.
 async fn speaks_tls(stream: &TcpStream) -> io::Result<bool> {
     let mut begin = [0; 3];
     loop {
@@ -170,7 +175,7 @@ mod tests {
     use super::*;
     use crate::cert;
 
-    /// The way to a node with some settings, for one with others: what it hears, or why it hears nothing.
+    /// Connects from a node with one TLS configuration to a node with another. Returns the response byte or the error.
     async fn dial(from: &Tls, to: &Tls) -> io::Result<u8> {
         let port = TcpListener::bind("127.0.0.1:0").await?;
         let address = port.local_addr()?.to_string();
@@ -178,10 +183,16 @@ mod tests {
         let serving = tokio::spawn(async move {
             let (mut socket, _) = listener.accept().await.expect("a connection");
             let mut said = [0; 4];
-            socket.read_exact(&mut said).await.expect("four bytes");
-            socket.write_u8(said[0] + 1).await.expect("an answer");
-            socket.flush().await.expect("an answer");
-            // Until the other side has it.
+            socket
+                .read_exact(&mut said)
+                .await
+                .expect("failed to read the request");
+            socket
+                .write_u8(said[0] + 1)
+                .await
+                .expect("failed to write the response");
+            socket.flush().await.expect("failed to flush the response");
+            // Keep the socket open until the client has read the response.
             _ = socket.read_u8().await;
         });
         let asked = async {
@@ -189,7 +200,7 @@ mod tests {
             let mut socket = net.connect(address).await?;
             socket.write_u8(0x16).await?;
             socket.flush().await?;
-            // Is it a handshake? That shows with the rest.
+            // The first byte looks like a TLS handshake; only the following bytes rule that out.
             socket.write_all(&[0, 0, 0]).await?;
             socket.flush().await?;
             socket.read_u8().await
@@ -207,7 +218,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cluster_gets_to_tls_node_by_node() {
+    async fn peer_tls_can_be_enabled_by_rolling_restarts() {
         let dir = tempfile::tempdir().unwrap();
         cert::make(dir.path(), &[], "client", Span::DAY).unwrap();
         let of = |peers| settings(dir.path(), peers);
@@ -218,14 +229,14 @@ mod tests {
                 assert_eq!(heard.unwrap(), 0x17, "{:?} to {:?}", step[from], step[to]);
             }
         }
-        // What it hears is an alert.
+        // The plaintext client receives a TLS alert.
         let heard = dial(&of(PeerTls::Off), &of(PeerTls::Only)).await;
         assert_ne!(heard.ok(), Some(0x17));
         assert!(dial(&of(PeerTls::Only), &of(PeerTls::Off)).await.is_err());
     }
 
     #[tokio::test]
-    async fn nodes_of_others_stay_outside() {
+    async fn untrusted_or_expired_peer_certificates_are_rejected() {
         let (ours, theirs, old) = (
             tempfile::tempdir().unwrap(),
             tempfile::tempdir().unwrap(),
@@ -242,7 +253,7 @@ mod tests {
         );
         let error = dial(&only(&old), &only(&old)).await.unwrap_err();
         assert!(error.to_string().contains("has expired"), "{error}");
-        // It trusts us, and we don't trust it.
+        // The client trusts the server's CA, but the server does not trust the client's.
         let guest = Tls {
             peer_ca: ours.path().join("ca.crt"),
             ..only(&theirs)

@@ -1,4 +1,4 @@
-//! Facts about this node for etcd's API.
+//! Information about this node for etcd's API.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ pub(super) struct Facts {
     node: NodeId,
     engine: Arc<dyn Engine>,
     data_dir: PathBuf,
-    /// One defragmentation at a time: another one would only make both slower.
+    /// Allows one defragmentation at a time, because concurrent ones would only slow each other down.
     defragmenting: Arc<Semaphore>,
 }
 
@@ -29,10 +29,10 @@ impl Facts {
     }
 }
 
-/// The size of the database; whether it is full doesn't stand in the figures.
+/// Returns the size of the database. `is_full` is always false, because the statistics do not include it.
 pub(super) fn database(stats: &Stats) -> Database {
     let (bytes, data_bytes) = match stats.disk_bytes + stats.wal_bytes {
-        // An engine in memory has no files. Never 0: clients divide by it.
+        // The memory engine has no files. The size is never 0, because clients divide by it.
         0 => (stats.memtable_bytes.max(1), stats.memtable_bytes),
         files => (files, stats.disk_bytes),
     };
@@ -65,7 +65,7 @@ impl NodeFacts for Facts {
         let turn = self.defragmenting.clone().try_acquire_owned();
         Box::pin(async move {
             let Ok(turn) = turn else {
-                return Err("the database is being defragmented already".to_owned());
+                return Err("the database is already being defragmented".to_owned());
             };
             let compacted = tokio::task::spawn_blocking(move || {
                 let done = engine.compact();
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_database_always_has_a_size() {
+    fn database_size_is_never_zero() {
         let size = |stats: Stats| {
             let database = database(&stats);
             (database.bytes, database.data_bytes)

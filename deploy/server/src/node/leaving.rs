@@ -1,11 +1,11 @@
-//! Leaving the cluster for a while, so that nobody outside notices.
+//! Graceful shutdown: draining a node so that clients see no disruption.
 //!
 //! ```text
-//!  told to leave ─▶ not ready ─▶ leads go to other nodes ─▶ clients' connections end ─▶ stop
-//!                   └── answers ask clients to come back by another connection ──┘
+//!  stop requested ─▶ not ready ─▶ leaderships are transferred ─▶ client connections close ─▶ stop
+//!                     └── responses tell clients to reconnect ───┘
 //! ```
 //!
-//! Requests are served up to the end: by other nodes, once they lead.
+//! Requests are served until the end, by the new leaders once the leaderships have moved.
 
 use std::time::Duration;
 
@@ -14,23 +14,23 @@ use caucus_router::Router;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// Leads that nobody has taken by then are left to an election.
+/// The timeout of the leadership transfers. Groups that remain hold an election.
 const LEADS_LIMIT: Duration = Duration::from_secs(3);
-/// Clients that ask all the time hear in this time that they are to reconnect; balancers may take longer, and are told by
-/// `/readyz`.
+/// The time in which busy clients receive the request to reconnect. Load balancers may take longer, and learn of the
+/// shutdown from `/readyz`.
 const NOTICE: Duration = Duration::from_millis(250);
 
 /// The two ways to stop a node.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Stop {
-    /// While others go on.
+    /// Drains the node first, while other nodes keep running.
     pub(crate) leave: CancellationToken,
-    /// In good order, but at once.
+    /// Shuts down cleanly, without draining.
     pub(crate) now: CancellationToken,
 }
 
 impl Stop {
-    /// Makes no difference between the two, until the task is aborted.
+    /// Treats a drain request as an immediate stop until the returned task is aborted.
     pub(super) fn stop_when_left(self) -> JoinHandle<()> {
         tokio::spawn(async move {
             self.leave.cancelled().await;
@@ -38,7 +38,8 @@ impl Stop {
         })
     }
 
-    /// Waits until the node is to leave, hands over what it leads, and lets its clients go; ends early with `closing`.
+    /// Waits for a drain request, transfers the leaderships and closes client connections. Returns early if `closing`
+    /// is cancelled.
     pub(super) async fn leave_in_order(
         &self,
         node: &Node,
@@ -50,7 +51,7 @@ impl Stop {
             router.leave();
             let (kept, ()) =
                 tokio::join!(node.give_up_leads(LEADS_LIMIT), tokio::time::sleep(NOTICE),);
-            tracing::info!(kept, "the node has handed over its leads, and stops");
+            tracing::info!(kept, "leadership transfers finished; stopping the node");
             closing.cancel();
         };
         closing.run_until_cancelled(leaving).await;

@@ -1,7 +1,7 @@
-//! A node's process: its data directory, its two ports, its metrics, and the node itself
-//! ([`caucus_node`]) with the roles of its configuration.
+//! A node's process: its data directory, its two ports, its metrics, and the node itself ([`caucus_node`]) with the
+//! configured roles.
 //!
-//! Order at start: data directory, ports, engine, registration, roles. The end is the reverse.
+//! The startup order is: data directory, ports, engine, registration, roles. Shutdown runs in reverse order.
 
 mod audit;
 mod backups;
@@ -53,48 +53,48 @@ use crate::config::{Checked, PeerTls, Role};
 use crate::identity::{self, DataDir};
 use crate::listen::{self, listen};
 
-/// Between two looks whether something has failed.
+/// The interval between checks for a storage failure.
 const FAILURE_LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Clients that come while a node starts wait for it; after so long they are told, and so are probes.
+/// The time for which clients wait for a starting node. After it, clients and probes receive an "unavailable" response.
 const START_PATIENCE: Duration = Duration::from_secs(3);
-/// After the data directory couldn't be written.
+/// The retry delay after the format level could not be written to the data directory.
 const LEVEL_AGAIN_AFTER: Duration = Duration::from_secs(10);
-/// A node that takes longer to stop is left to the system.
+/// The shutdown timeout, after which the process exits without waiting for the node.
 const STOP_MAX: Duration = Duration::from_secs(60);
 
-/// A reason for a node to end, or not to start.
+/// An error that stops a node or prevents it from starting.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NodeError {
-    /// Its data directory can't be used.
+    /// The data directory is unusable.
     #[error(transparent)]
     DataDir(#[from] identity::Error),
-    /// One of its ports can't be had.
+    /// A port cannot be bound.
     #[error(transparent)]
     Listen(#[from] listen::Error),
-    /// A file for TLS can't be used.
+    /// A TLS file is unusable.
     #[error("tls: {0}")]
     Tls(#[from] caucus_tls::Error),
-    /// The file that says who did what can't be written.
+    /// The audit log cannot be opened for writing.
     #[error("audit.file: {}: {error}", file.display())]
     Audit {
-        /// As configured.
+        /// The configured path.
         file: std::path::PathBuf,
-        /// The system's words.
+        /// The underlying I/O error.
         error: std::io::Error,
     },
-    /// There can be no backups where they are to go.
+    /// The backup destination is invalid.
     #[error("{0}")]
     Backup(String),
-    /// Its storage can't be opened.
+    /// The storage engine cannot be opened.
     #[error("cannot open the storage: {0}")]
     Storage(#[from] caucus_engine::Error),
-    /// The node itself.
+    /// An error from the node itself.
     #[error(transparent)]
     Node(#[from] caucus_node::Error),
-    /// Its storage has failed: another start may help.
-    #[error("the node has failed, and is to be started again: {0}")]
+    /// The storage has failed. A restart may help.
+    #[error("the node has failed and must be restarted: {0}")]
     Failed(String),
-    /// No metrics recorder, or a fail point that isn't there.
+    /// A system error, such as a failure to install the metrics recorder or an unknown fail point.
     #[error("cannot start: {0}")]
     System(String),
 }
@@ -115,10 +115,10 @@ impl NodeError {
     }
 }
 
-/// Runs the node until it is told to stop.
+/// Runs the node until a stop is requested.
 pub(crate) async fn run(config: Checked, stop: Stop) -> Result<(), NodeError> {
     let shutdown = stop.now.clone();
-    // A node that doesn't serve yet has nothing to hand over.
+    // A node that is not serving yet has no leaderships to transfer.
     let unserved = stop.clone().stop_when_left();
     let mut data_dir = DataDir::open(&config)?;
     let client_port = listen("listen.client", config.listen.client).await?;
@@ -155,7 +155,7 @@ pub(crate) async fn run(config: Checked, stop: Stop) -> Result<(), NodeError> {
     };
     let mut serving = None;
     if let Some((number, cluster_id)) = joined {
-        let number = NonZeroU32::new(number.0).expect("a node has a number");
+        let number = NonZeroU32::new(number.0).expect("a registered node has a nonzero ID");
         data_dir.remember(number, &cluster_id)?;
         let number = NodeId(number.get());
         #[cfg(feature = "planted")]
@@ -193,11 +193,13 @@ async fn wait_for_stop(
     let stopped = tokio::time::timeout(STOP_MAX, stop).await;
     match failure.await {
         Ok(Some(why)) => Err(NodeError::Failed(why)),
-        Ok(None) | Err(_) => stopped.map_err(|_| NodeError::System("it does not stop".to_owned())),
+        Ok(None) | Err(_) => stopped.map_err(|_| {
+            NodeError::System("the node did not stop within the shutdown timeout".to_owned())
+        }),
     }
 }
 
-/// Has the cluster save itself, as long as this node is the one that does it.
+/// Runs the scheduled backups whenever this node is responsible for them.
 async fn back_up(
     schedule: Option<Schedule>,
     roles: &Serving,
@@ -212,7 +214,7 @@ async fn back_up(
     }
 }
 
-/// The ways in: for clients, and for other nodes if they speak TLS; where it is written down who did what, and where backups go.
+/// Opens the acceptors for clients and for TLS peers, the audit log, the backup schedule and the ZooKeeper port.
 async fn doors(config: &Checked) -> Result<Doors, NodeError> {
     let audit = audit::Log::open(&config.audit.file).map_err(|error| NodeError::Audit {
         file: config.audit.file.clone(),
@@ -225,7 +227,7 @@ async fn doors(config: &Checked) -> Result<Doors, NodeError> {
     Ok((door, peers, audit, schedule, zookeeper))
 }
 
-/// Where clients come, and where it is written down what they do.
+/// The client listener with its acceptor, the audit log and the ZooKeeper port.
 type Ports = (
     TcpListener,
     Door,
@@ -247,14 +249,14 @@ fn door(config: &Checked) -> Result<Door, caucus_tls::Error> {
         Some(files) => Door::tls(Acceptor::open(files)?),
         None => {
             if !address.ip().is_loopback() {
-                tracing::warn!(%address, "clients are served without TLS: whoever reaches this port can read and write all keys");
+                tracing::warn!(%address, "clients are served without TLS: any client that reaches this port can read and write all keys");
             }
             Door::default()
         }
     })
 }
 
-/// What the client port knows of its node.
+/// Returns the node's context for the client port.
 fn here(
     config: &Checked,
     number: NodeId,
@@ -273,13 +275,13 @@ fn here(
     }
 }
 
-/// Notes the cluster's format level in the data directory whenever it rises, until the shutdown.
+/// Persists the cluster's format level in the data directory whenever it rises, until shutdown.
 async fn keep_level(data_dir: &mut DataDir, roles: &Serving, shutdown: &CancellationToken) {
     let follow = async {
         loop {
             let level = roles.level_above(data_dir.level()).await;
             if let Err(error) = data_dir.raise(level) {
-                tracing::warn!(%error, "the format level cannot be noted");
+                tracing::warn!(%error, "failed to persist the format level");
                 tokio::time::sleep(LEVEL_AGAIN_AFTER).await;
             }
         }
@@ -287,8 +289,8 @@ async fn keep_level(data_dir: &mut DataDir, roles: &Serving, shutdown: &Cancella
     shutdown.run_until_cancelled(follow).await;
 }
 
-/// Stops the node when its storage has failed: nothing in the process can mend that, and whoever supervises it starts it
-/// again. Why it did so; `None`: it was stopped for another reason.
+/// Stops the node if its storage fails. The process cannot recover from that, so its supervisor must restart it. The
+/// task returns the cause, or `None` if the node stopped for another reason.
 fn watch_for_failure(
     host: Arc<Host>,
     engine: Arc<dyn Engine>,
@@ -303,7 +305,7 @@ fn watch_for_failure(
             }
             let poisoned = engine.stats().poisoned.map(|error| error.to_string());
             if let Some(why) = poisoned.or_else(|| host.failure()) {
-                tracing::error!(why, "the node stops");
+                tracing::error!(why, "stopping the node after a failure");
                 shutdown.cancel();
                 return Some(why);
             }
@@ -311,7 +313,8 @@ fn watch_for_failure(
     })
 }
 
-/// Keeps the client port until the node has started; if that takes long, whoever comes is told.
+/// Holds the client port until the node has started. If the startup is slow, requests receive an "unavailable"
+/// response.
 async fn hold_port(
     client_port: TcpListener,
     metrics_text: MetricsText,
@@ -330,7 +333,8 @@ async fn hold_port(
     porter.attend(client_port, has_started).await
 }
 
-/// Says that anybody may come, if that is so, as soon as it is known.
+/// Logs a warning if the port is reachable from other machines and authentication is disabled, as soon as that is
+/// known.
 async fn tell_of_strangers(address: SocketAddr, roster: Roster) {
     if address.ip().is_loopback() {
         return;
@@ -340,11 +344,11 @@ async fn tell_of_strangers(address: SocketAddr, roster: Roster) {
     }
     let known = roster.now().clone();
     if !known.is_some_and(|known| known.accounts().is_on()) {
-        tracing::warn!(%address, "rights aren't checked: whoever reaches this port may do everything");
+        tracing::warn!(%address, "authentication is disabled: any client that reaches this port has full access");
     }
 }
 
-/// Serves the client port until the shutdown: the API if the node is a router, else only what machines look at.
+/// Serves the client port until shutdown: the API if the node is a router, and otherwise only probes and metrics.
 async fn take_clients(
     config: &Checked,
     roles: &Serving,
@@ -397,7 +401,7 @@ async fn take_clients(
     sampler.abort();
     for ended in [checks.await, trees.await.map(|_| ())] {
         if let Err(error) = ended {
-            tracing::warn!(%error, "something did not end cleanly");
+            tracing::warn!(%error, "a background task did not exit cleanly");
         }
     }
     if let Some(log) = log {
@@ -465,16 +469,16 @@ fn surroundings(schedule: Option<&Schedule>) -> Surroundings {
     }
 }
 
-/// The clock on the wall.
+/// Returns the wall-clock time in milliseconds of Unix time.
 #[expect(
     clippy::disallowed_methods,
-    reason = "this is where time comes in from outside"
+    reason = "this is the node's source of wall-clock time"
 )]
 fn fill_random(bytes: &mut [u8]) -> Result<(), String> {
     let flags = rustix::rand::GetRandomFlags::empty();
     match rustix::rand::getrandom(&mut *bytes, flags) {
         Ok(drawn) if drawn == bytes.len() => Ok(()),
-        Ok(_) => Err("too few random bytes".to_owned()),
+        Ok(_) => Err("the system returned too few random bytes".to_owned()),
         Err(error) => Err(error.to_string()),
     }
 }

@@ -1,6 +1,7 @@
-//! A port that takes no requests: `listen.probes`, and the client port while the node starts or lacks the role `router`.
+//! A port that serves only probes and metrics: `listen.probes`, and the client port while the node starts or lacks the
+//! role `router`.
 //!
-//! Machines that look after the node get their answers all the same, and everybody else hears at once why there is none.
+//! Monitoring keeps working, and all other requests fail immediately with an explanation.
 
 use std::convert::Infallible;
 use std::io;
@@ -24,35 +25,35 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// Nobody but probes has business here.
+/// The maximum number of connections. Only probes are expected here.
 const CONNECTIONS_MAX: usize = 256;
-/// A connection that is older is cut.
+/// The maximum lifetime of a connection.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(10);
-/// The time for the groups to say that they are there.
+/// The timeout of a readiness check of the groups.
 const READY_TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A reason to take no requests.
+/// The reason that the port does not serve the API.
 #[derive(Clone)]
 pub(super) enum Closed {
-    /// The node isn't part of its cluster yet.
+    /// The node has not joined its cluster yet.
     Starting,
-    /// It hasn't the role for it. Its own router, which serves the node itself, knows how the groups are.
+    /// The node lacks the role `router`. Its internal router still provides the readiness of the groups.
     NoRouter(Router),
     /// The port is `listen.probes`. The router is set once the node has started.
     ProbesOnly(Arc<OnceLock<Router>>),
 }
 
-/// Answers in place of the API.
+/// The server that responds in place of the API.
 pub(super) struct Porter {
     pub(super) closed: Closed,
     pub(super) metrics_text: MetricsText,
-    /// The way in.
+    /// The acceptor for client connections.
     pub(super) door: Door,
 }
 
 impl Porter {
-    /// Answers until `end`, and gives the port back.
+    /// Serves until `end` is cancelled, and then returns the listener.
     pub(super) async fn attend(self, port: TcpListener, end: CancellationToken) -> TcpListener {
         let porter = Arc::new(self);
         let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
@@ -65,7 +66,7 @@ impl Porter {
                 Ok((stream, permit)) => {
                     tokio::spawn(porter.clone().serve(stream, permit, end.child_token()));
                 }
-                // Usually: out of file descriptors.
+                // The usual cause is a lack of file descriptors.
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a client connection");
                     sleep(PAUSE).await;
@@ -84,7 +85,7 @@ impl Porter {
             return;
         };
         let mut builder = Builder::new(TokioExecutor::new());
-        // The next request may be for somebody else.
+        // Disable keep-alive, because the real API may serve the next request.
         builder.http1().timer(TokioTimer::new()).keep_alive(false);
         builder.http2().timer(TokioTimer::new());
         let service = service_fn(move |request: Request<Incoming>| {
@@ -101,14 +102,14 @@ impl Porter {
             connection.await
         };
         if let Ok(Err(error)) = timeout(CONNECTION_AGE_MAX, whole).await {
-            tracing::debug!(%error, "a client connection ended");
+            tracing::debug!(%error, "client connection failed");
         }
     }
 
     async fn answer(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
         let (head, mut body) = request.into_parts();
         if head.version < Version::HTTP_2 {
-            // What stays unread would take the answer along when the connection closes.
+            // Drain the body: closing a connection with unread data would reset it and discard the response.
             while let Some(Ok(_)) = body.frame().await {}
         }
         let is_read = head.method == Method::GET || head.method == Method::HEAD;
@@ -123,7 +124,7 @@ impl Porter {
                     json!({"ready": false, "reason": reason}),
                 ),
             },
-            // As etcd says it.
+            // The response has etcd's format.
             "/health" if is_read => match self.unready(Router::readiness).await {
                 None => answer(
                     StatusCode::OK,
@@ -140,7 +141,7 @@ impl Porter {
         }
     }
 
-    /// The reason that the node isn't ready, if it isn't.
+    /// Returns the reason that the node is not ready, or `None` if it is ready.
     async fn unready<'a, F: Future<Output = Readiness>>(
         &'a self,
         check: impl FnOnce(&'a Router, Instant) -> F,
@@ -160,12 +161,13 @@ impl Porter {
 
     fn refusal(&self, head: &http::request::Parts) -> Response<Full<Bytes>> {
         let detail = match self.closed {
-            Closed::Starting => "this node is starting and not part of its cluster yet",
+            Closed::Starting => "this node is starting and has not joined its cluster yet",
             Closed::ProbesOnly(_) => {
                 "this port serves only probes and metrics; use the client port"
             }
             Closed::NoRouter(_) => {
-                "this node takes no requests of clients: its node.roles lack `router`; ask one that has it"
+                "this node does not serve client requests: its node.roles lack `router`; use a node \
+                 with that role"
             }
         };
         let kind = head.headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
@@ -192,7 +194,8 @@ impl Porter {
     }
 }
 
-/// A permit first, so that the limit holds before anything is spent on a connection.
+/// Accepts a connection. The permit is acquired first, so that the limit applies before a connection uses any
+/// resources.
 async fn accept(
     port: &TcpListener,
     permits: &Arc<Semaphore>,
@@ -214,7 +217,7 @@ fn answer(status: StatusCode, kind: &'static str, body: impl ToString) -> Respon
     answer
 }
 
-/// An answer that has only a status, which gRPC puts into the head; its clients go on to another node.
+/// Builds a trailers-only gRPC response with the status `Unavailable`, which makes clients fail over to another node.
 fn grpc_unavailable(detail: &'static str) -> Response<Full<Bytes>> {
     let mut answer = answer(StatusCode::OK, "application/grpc", "");
     let status = HeaderValue::from(tonic::Code::Unavailable as i32);

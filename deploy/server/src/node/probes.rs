@@ -19,7 +19,7 @@ pub(super) struct ProbePort {
 }
 
 impl ProbePort {
-    /// Serves the port until the shutdown, if one is configured. `starting` renders the metrics until the node has started.
+    /// Serves the port until shutdown, if one is configured. `starting` renders the metrics until the node has started.
     pub(super) async fn open(
         config: &Checked,
         starting: MetricsText,

@@ -1,4 +1,4 @@
-//! From the configuration to the engine and the settings of the replicas.
+//! Derives the storage engine and the Raft options from the configuration.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,16 +12,16 @@ use rustix::process::{Resource, getrlimit};
 use crate::config::{self, Checked};
 use crate::identity::DataDir;
 
-/// The file of the synced marks, in the data directory.
+/// The name of the sync marks file in the data directory.
 const MARKS: &str = "SYNCED";
-/// Connections between nodes, and some more.
+/// The file descriptors reserved for peer connections and other uses.
 const OTHER_FILES: u64 = 8192;
-/// The log of one group takes at most this part of the disk ...
+/// The log of one group may use at most the disk size divided by this number.
 const LOG_DIVISOR: u64 = 64;
-/// ... but may always have this many bytes.
+/// The log size that a group is always allowed, however small the disk is.
 const LOG_BYTES_MIN: u64 = 256 << 10;
 
-/// Opens the engine that the configuration names.
+/// Opens the configured storage engine.
 pub(super) fn open(
     config: &Checked,
     data_dir: &DataDir,
@@ -45,7 +45,7 @@ pub(super) fn open(
     })
 }
 
-/// Data files that may be open at a time: what clients, other nodes and all else can't need.
+/// Returns the maximum number of open data files: the descriptors that clients, peers and other uses do not need.
 fn files_max(config: &Checked) -> i32 {
     let all = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let spare = all.saturating_sub(config.http.connections_max as u64 + OTHER_FILES);
@@ -53,7 +53,7 @@ fn files_max(config: &Checked) -> i32 {
     i32::try_from(spare).unwrap_or(i32::MAX).max(least)
 }
 
-/// The file of synced marks; an engine that keeps nothing has none.
+/// Returns the path of the sync marks file. The memory engine has none.
 pub(super) fn marks(config: &Checked) -> Option<PathBuf> {
     match config.storage.engine {
         config::Engine::Memory => None,
@@ -61,14 +61,14 @@ pub(super) fn marks(config: &Checked) -> Option<PathBuf> {
     }
 }
 
-/// The settings of all replicas. Logs that would fill a small disk by themselves are kept shorter there.
+/// Returns the Raft options of all replicas. On a small disk, the logs are limited so that they cannot fill it.
 pub(super) fn raft_options(config: &Checked) -> caucus_raft::Options {
     let raft = &config.raft;
     let log_bytes_max = raft.log_bytes_max.min(log_share(config));
     caucus_raft::Options {
         heartbeat_interval_ms: raft.heartbeat_interval_ms,
         election_timeout_ms_min: raft.election_timeout_ms_min,
-        // See where it is checked.
+        // Validation accepts a minimum above the default maximum, so keep the maximum above the minimum.
         election_timeout_ms_max: raft
             .election_timeout_ms_max
             .max(raft.election_timeout_ms_min + 50),
@@ -81,13 +81,13 @@ pub(super) fn raft_options(config: &Checked) -> caucus_raft::Options {
     }
 }
 
-/// The share of the disk for the log of one group.
+/// Returns the disk space that the log of one group may use.
 fn log_share(config: &Checked) -> u64 {
     let disk = match config.storage.engine {
         config::Engine::Memory => return u64::MAX,
         config::Engine::RocksDb => rustix::fs::statvfs(&config.node.data_dir),
     };
-    // The engine has just been opened there; it would have said what is wrong.
+    // The engine has just been opened in this directory and would have reported any error.
     disk.map_or(u64::MAX, |disk| {
         let total = disk.f_blocks.saturating_mul(disk.f_frsize);
         (total / LOG_DIVISOR).max(LOG_BYTES_MIN)

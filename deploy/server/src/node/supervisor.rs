@@ -1,4 +1,4 @@
-//! What systemd hears of a node that it has started. Without `NOTIFY_SOCKET` nobody is told anything.
+//! Status notifications to systemd. Nothing is sent if `NOTIFY_SOCKET` is unset.
 
 use std::sync::OnceLock;
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -9,17 +9,17 @@ use sd_notify::NotifyState;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-/// The time for the groups to say that they are there.
+/// The timeout of a readiness check of the groups.
 const READY_TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(50);
-/// Below it signs of life would be all that a node does.
+/// The minimum interval of watchdog notifications, so that they cannot saturate the node.
 const SIGN_EVERY_MIN: Duration = Duration::from_millis(1);
 
 fn is_heard() -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some()
 }
 
-/// Nobody waits until systemd has read it: a thread of its own does.
+/// Sends a notification without blocking. A dedicated thread waits for systemd to read it.
 fn tell(state: NotifyState<'static>) {
     static STATES: OnceLock<Sender<NotifyState<'static>>> = OnceLock::new();
     if !is_heard() {
@@ -37,12 +37,12 @@ fn tell(state: NotifyState<'static>) {
 fn send(states: &Receiver<NotifyState<'static>>) {
     for state in states {
         if let Err(error) = sd_notify::notify(&[state]) {
-            tracing::warn!(%error, "systemd cannot be told");
+            tracing::warn!(%error, "failed to notify systemd");
         }
     }
 }
 
-/// Says that the node serves, as soon as `/readyz` does.
+/// Reports readiness to systemd as soon as `/readyz` would succeed.
 pub(super) async fn tell_when_ready(router: &Router, closing: &CancellationToken) {
     if !is_heard() {
         return;
@@ -59,12 +59,12 @@ pub(super) async fn tell_when_ready(router: &Router, closing: &CancellationToken
     closing.run_until_cancelled(ready).await;
 }
 
-/// Says that the node has been told to stop.
+/// Reports to systemd that the node is stopping.
 pub(crate) fn tell_stopping() {
     tell(NotifyState::Stopping);
 }
 
-/// Shows that the node's threads still do something, twice in the time after which systemd would end it.
+/// Sends watchdog notifications twice per systemd watchdog timeout, to show that the runtime is responsive.
 pub(crate) async fn show_life() {
     let Some(limit) = sd_notify::watchdog_enabled() else {
         return;

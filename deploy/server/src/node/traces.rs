@@ -1,4 +1,4 @@
-//! Traces on their way to a collector, by OpenTelemetry's protocol over HTTP.
+//! Exports traces to a collector with the OpenTelemetry protocol over HTTP.
 //!
 //! ```text
 //!  PUT /v1/kv/{key}                    the request, as its client saw it
@@ -32,21 +32,22 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::config::Checked;
 
-/// Traces that wait to be sent; more are dropped.
+/// The maximum number of queued traces. Further traces are dropped.
 const WAITING_MAX: usize = 1024;
-/// Of one message...
+/// The maximum number of traces in one export request.
 const TRACES_MAX: usize = 256;
-/// ... which is sent after this, however few there are.
+/// The time after which a partial batch is exported.
 const GATHER_FOR: Duration = Duration::from_secs(1);
-/// A collector that takes longer is given up.
+/// The timeout of an export request.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two complaints about it.
+/// The minimum interval between warnings about export failures.
 const COMPLAIN_EVERY: Duration = Duration::from_secs(60);
 
-/// A trace and when it ended, in ns of Unix time.
+/// A trace and its end time, in nanoseconds of Unix time.
 type Ended = (Traced, u64);
 
-/// What a node does with requests that have ended. Its task ends with the node.
+/// Returns the handling of finished requests: slow request logging and trace export. The export task ends with the
+/// node.
 pub(super) fn traces(config: &Checked, node: NodeId) -> Traces {
     let slow = Duration::from_millis(config.log.slow_request_ms);
     let wanted = Traces {
@@ -68,7 +69,7 @@ pub(super) fn traces(config: &Checked, node: NodeId) -> Traces {
     let sink = move |traced| {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let now = now.map_or(0, |now| now.as_nanos() as u64);
-        // If there are too many, some are missing: that must hold nobody up.
+        // Drop the trace if the queue is full, because tracing must never block a request.
         let _ = sender.try_send((traced, now));
     };
     Traces {
@@ -125,9 +126,9 @@ impl Collector {
         let request = request.map_err(|error| error.to_string())?;
         match timeout(SEND_TIMEOUT, self.client.request(request)).await {
             Ok(Ok(answer)) if answer.status() == StatusCode::OK => Ok(()),
-            Ok(Ok(answer)) => Err(format!("it answers {}", answer.status())),
+            Ok(Ok(answer)) => Err(format!("the collector responded with {}", answer.status())),
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err("it doesn't answer".to_owned()),
+            Err(_) => Err("the request timed out".to_owned()),
         }
     }
 
@@ -138,7 +139,7 @@ impl Collector {
             tracing::warn!(
                 url = caucus_cli::secrets::redact(&self.url),
                 why,
-                "traces are lost: the collector doesn't take them"
+                "failed to export traces to the collector; dropping them"
             );
         }
     }
@@ -156,7 +157,7 @@ fn resource(cluster: &str, node: NodeId) -> Resource {
     }
 }
 
-/// The spans of a request.
+/// Returns the spans of a request.
 fn spans((traced, ended): &Ended) -> Vec<Span> {
     let trace = traced.parent.map_or_else(random, |parent| parent.trace);
     let nanos = |time: Duration| time.as_nanos() as u64;
@@ -196,7 +197,8 @@ fn spans((traced, ended): &Ended) -> Vec<Span> {
     spans
 }
 
-/// What the leader has measured. Its clock is another one, so its time is put into the middle of the attempt.
+/// Returns the spans that the leader has measured. The leader has a different clock, so they are centred within the
+/// attempt.
 fn steps(trace: [u8; 16], of_group: &Span, attempt: &Attempt) -> Vec<Span> {
     let answered = 1000 * u64::from(attempt.timing.answered_us);
     let took = of_group.end_time_unix_nano - of_group.start_time_unix_nano;
@@ -225,7 +227,7 @@ fn span(trace: [u8; 16], name: &str, kind: SpanKind, (begun, ended): (u64, u64))
     }
 }
 
-/// Of what went well nothing is said, as the protocol wants it.
+/// Returns the status of a span. A successful span has no status, as the protocol specifies.
 fn failed(why: Option<&str>) -> Option<Status> {
     why.map(|why| Status {
         message: why.to_owned(),
@@ -249,11 +251,11 @@ fn attribute(key: &str, value: Value) -> KeyValue {
     }
 }
 
-/// An id that nobody else draws. Without chance it would be zeros, which collectors refuse.
+/// Returns a random ID. If the system provides no random bytes, the ID is all zeros, which collectors reject.
 fn random<const BYTES: usize>() -> [u8; BYTES] {
     let mut id = [0; BYTES];
     if let Err(error) = super::fill_random(&mut id) {
-        tracing::debug!(error, "a trace without an id");
+        tracing::debug!(error, "failed to generate a trace ID");
     }
     id
 }

@@ -1,4 +1,4 @@
-//! Counts what goes to other nodes and comes from them.
+//! Metrics of the traffic between nodes.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -19,7 +19,7 @@ caucus_metrics::table! {
     CONNECT = describe_histogram "caucus_peer_connect_seconds" in Seconds by "result";
 }
 
-/// Connections or a port whose bytes are counted.
+/// A network, listener or socket whose bytes are counted.
 pub(super) struct Counted<T> {
     inner: T,
     sent: Counter,

@@ -1,4 +1,4 @@
-//! The port for ZooKeeper's clients, if there is one.
+//! The optional port for ZooKeeper clients.
 
 use std::time::Duration;
 
@@ -12,25 +12,27 @@ use tokio_util::sync::CancellationToken;
 use crate::config::{Checked, Role};
 use crate::listen::{self, listen};
 
-/// A port that nobody is let in through yet.
+/// A port that is bound but not serving yet.
 pub(super) struct Port {
     listener: TcpListener,
     options: Options,
 }
 
 impl Port {
-    /// Takes the port; `None`: there is to be none, or the node is no router.
+    /// Binds the port. Returns `None` if it is not configured or the node is not a router.
     pub(super) async fn open(config: &Checked, door: &Door) -> Result<Option<Port>, listen::Error> {
         let Some(address) = config.zookeeper().filter(|_| config.has(Role::Router)) else {
             return Ok(None);
         };
         if config.history.keep_seconds == 0 && config.history.keep_revisions == 0 {
             tracing::info!(
-                "ZooKeeper's clients never compact: without `history.keep_seconds` all that they have ever written stays"
+                "ZooKeeper clients never compact: without `history.keep_seconds`, the history of their \
+                 writes is kept forever"
             );
         }
         if !address.ip().is_loopback() && door.acceptor().is_none() {
-            tracing::warn!(%address, "ZooKeeper's clients are served without TLS: whoever reaches this port can read and write their nodes");
+            tracing::warn!(%address, "ZooKeeper clients are served without TLS: any client that reaches this port can read and \
+             write znodes");
         }
         let settings = &config.zookeeper;
         Ok(Some(Port {
@@ -48,7 +50,7 @@ impl Port {
         }))
     }
 
-    /// Lets clients in until the shutdown.
+    /// Serves clients until shutdown.
     pub(super) async fn serve(self, frontend: Frontend, node: NodeId, shutdown: CancellationToken) {
         let options = Options {
             node: node.0,

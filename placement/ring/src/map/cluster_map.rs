@@ -1,4 +1,4 @@
-//! The cluster map with its ring: the one way from a key to a group.
+//! The cluster map with its ring, through which every key is routed to a group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,9 +11,9 @@ use crate::{
 
 /// A read-only extract of the catalog at one epoch.
 ///
-/// Invariants, checked when it is built: as many owners as the ring has vnodes;
-/// every owner is a group of the map (or nobody, before there are groups); no
-/// group or node twice; the placement group has its own id and owns nothing.
+/// Construction checks these invariants: the owner table has one entry per vnode; every owner is a group in the map (or
+/// unset, before any group exists); group and node ids are unique; and the placement group has its reserved id and owns
+/// no vnodes.
 #[derive(Clone, Debug)]
 pub struct ClusterMap {
     /// Nodes and groups sorted by id, so that look-ups are binary searches.
@@ -21,39 +21,38 @@ pub struct ClusterMap {
     ring: Arc<Ring>,
 }
 
-/// Content that doesn't make a map.
+/// The reason why content does not form a valid map.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MapError {
-    /// No ring has so many vnodes.
+    /// The number of vnodes is invalid.
     #[error(transparent)]
     Ring(#[from] RingError),
-    /// The table and the ring disagree.
+    /// The length of the owner table differs from the number of vnodes.
     #[error("the table has {owners} owners for {vnodes} vnodes")]
     OwnerCount {
-        /// Length of the table.
+        /// The length of the owner table.
         owners: usize,
-        /// Vnodes of the ring.
+        /// The number of vnodes in the ring.
         vnodes: u32,
     },
-    /// A vnode belongs to a group that the map doesn't have.
+    /// A vnode's owner is not a group in the map.
     #[error("vnode {vnode} belongs to group {group}, which doesn't exist")]
     UnknownOwner {
         /// The vnode.
         vnode: Vnode,
-        /// Its owner in the table.
+        /// The vnode's owner in the table.
         group: GroupId,
     },
-    /// Two groups with one id, or a data group with the placement group's id, or
-    /// the other way round.
+    /// Two groups share an id, a data group has the placement group's id, or the placement group has a data group's id.
     #[error("group id {0} is used twice or for the wrong kind of group")]
     GroupId(GroupId),
-    /// Two nodes with one id.
+    /// Two nodes share an id.
     #[error("node id {0} is used twice")]
     NodeId(NodeId),
 }
 
 impl ClusterMap {
-    /// Builds the map, on the ring of the one before it if that is still there.
+    /// Builds the map, reusing the previous map's ring if it is still in use.
     pub fn new(mut content: MapContent) -> Result<ClusterMap, MapError> {
         let ring = Ring::shared(content.vnodes)?;
         content.nodes.sort_by_key(|node| node.id);
@@ -62,42 +61,42 @@ impl ClusterMap {
         Ok(ClusterMap { content, ring })
     }
 
-    /// The version of the map.
+    /// Returns the version of the map.
     pub fn epoch(&self) -> Epoch {
         self.content.epoch
     }
 
-    /// The id of its cluster.
+    /// Returns the cluster id.
     pub fn cluster_id(&self) -> ClusterId {
         self.content.cluster_id
     }
 
-    /// The ring that it stands on.
+    /// Returns the ring.
     pub fn ring(&self) -> &Arc<Ring> {
         &self.ring
     }
 
-    /// The rules that make routing keys of keys.
+    /// Returns the routing rules.
     pub fn rules(&self) -> &Rules {
         &self.content.rules
     }
 
-    /// All nodes, by id.
+    /// Returns all nodes, sorted by id.
     pub fn nodes(&self) -> &[Node] {
         &self.content.nodes
     }
 
-    /// All data groups, by id.
+    /// Returns all data groups, sorted by id.
     pub fn groups(&self) -> &[Group] {
         &self.content.groups
     }
 
-    /// The placement group.
+    /// Returns the placement group.
     pub fn placement(&self) -> &Group {
         &self.content.placement
     }
 
-    /// The owner of each vnode, by its number.
+    /// Returns the owner of each vnode, indexed by vnode.
     pub fn owners(&self) -> &[GroupId] {
         &self.content.owners
     }
@@ -107,7 +106,8 @@ impl ClusterMap {
         !self.content.groups.is_empty()
     }
 
-    /// Whether a replica of a data group was there and is gone. `false` too if it is still to come.
+    /// Whether a replica of a data group existed and has been removed. Returns `false` for a replica that is newer than
+    /// this map.
     pub fn has_lost(&self, group: GroupId, replica: ReplicaId) -> bool {
         let is_there = self
             .group(group)
@@ -115,30 +115,31 @@ impl ClusterMap {
         !is_there && replica < self.content.under_way.next_replica
     }
 
-    /// Whether a data group was there and is gone, for good. `false` too if it is still to come.
+    /// Whether a data group existed and has been permanently removed. Returns `false` for a group that is newer than
+    /// this map.
     pub fn is_gone(&self, group: GroupId) -> bool {
         group != GroupId::PLACEMENT
             && group < self.content.under_way.next_group
             && self.group(group).is_none()
     }
 
-    /// What is being changed.
+    /// Returns the changes in progress.
     pub fn under_way(&self) -> &UnderWay {
         &self.content.under_way
     }
 
-    /// All that it consists of.
+    /// Returns the content of the map.
     pub fn content(&self) -> &MapContent {
         &self.content
     }
 
-    /// A node by its id.
+    /// Looks up a node by id.
     pub fn node(&self, id: NodeId) -> Option<&Node> {
         let found = self.content.nodes.binary_search_by_key(&id, |node| node.id);
         found.ok().map(|index| &self.content.nodes[index])
     }
 
-    /// A group by its id, the placement group included.
+    /// Looks up a group by id, including the placement group.
     pub fn group(&self, id: GroupId) -> Option<&Group> {
         if id == GroupId::PLACEMENT {
             return Some(&self.content.placement);
@@ -150,30 +151,30 @@ impl ClusterMap {
         found.ok().map(|index| &self.content.groups[index])
     }
 
-    /// The part of a key that is hashed.
+    /// Returns the part of a key that is hashed.
     pub fn routing_key<'k>(&self, key: &'k [u8]) -> RoutingKey<'k> {
         self.content.rules.routing_key(key)
     }
 
-    /// The vnode of a key: a function of the key and the rules, not of the epoch.
+    /// Returns a key's vnode, which depends on the key and the rules but not on the epoch.
     pub fn vnode(&self, key: &[u8]) -> Vnode {
         self.ring.vnode(self.routing_key(key))
     }
 
-    /// The owner of a vnode; [`GroupId::PLACEMENT`] if it has none.
+    /// Returns a vnode's owner, or [`GroupId::PLACEMENT`] if it has none.
     pub fn owner(&self, vnode: Vnode) -> GroupId {
         let owner = self.content.owners.get(usize::from(vnode.0));
         owner.copied().unwrap_or(GroupId::PLACEMENT)
     }
 
-    /// The vnode of a key and the group that owns it. [`GroupId::PLACEMENT`] means
-    /// that there are no groups yet (see [`has_owners`](Self::has_owners)).
+    /// Returns a key's vnode and the group that owns it. [`GroupId::PLACEMENT`] means that no groups exist yet (see
+    /// `has_owners`).
     pub fn locate(&self, key: &[u8]) -> (Vnode, GroupId) {
         let vnode = self.vnode(key);
         (vnode, self.owner(vnode))
     }
 
-    /// The home of a request, given its smallest key or range start.
+    /// Returns a request's home vnode, given its smallest key or range start.
     pub fn home_vnode(&self, smallest_key: &[u8]) -> Vnode {
         match parse_lease_key(smallest_key) {
             Some(lease) => self.ring.lease_vnode(lease),
@@ -181,13 +182,12 @@ impl ClusterMap {
         }
     }
 
-    /// The vnodes that keys in `[start, end)` can fall on; see [`route_range`].
+    /// Returns the vnodes that keys in `[start, end)` can map to; see [`route_range`].
     pub fn route_range(&self, start: &[u8], end: &[u8]) -> VnodeSet {
         route_range(&self.content.rules, &self.ring, start, end)
     }
 
-    /// Cuts a set of vnodes by their owners: groups rise, their sets are disjoint,
-    /// not empty, and together the whole set.
+    /// Partitions a set of vnodes by owner, in ascending group order. No subset is empty.
     pub fn split_by_group(&self, vnodes: &VnodeSet) -> Vec<(GroupId, VnodeSet)> {
         if let Some(vnode) = vnodes.only() {
             return vec![(self.owner(vnode), vnodes.clone())];
@@ -200,7 +200,7 @@ impl ClusterMap {
     }
 }
 
-/// Maps are equal if their content is; the ring follows from it.
+/// Maps are equal if their content is equal, because the content determines the ring.
 impl PartialEq for ClusterMap {
     fn eq(&self, other: &ClusterMap) -> bool {
         self.content == other.content
@@ -209,7 +209,7 @@ impl PartialEq for ClusterMap {
 
 impl Eq for ClusterMap {}
 
-/// `content` comes sorted.
+/// Checks the map's invariants. `content` must be sorted.
 fn check(content: &MapContent) -> Result<(), MapError> {
     if content.owners.len() != content.vnodes as usize {
         return Err(MapError::OwnerCount {

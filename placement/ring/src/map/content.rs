@@ -15,7 +15,7 @@ pub struct MapContent {
     pub cluster_id: ClusterId,
     /// The number of vnodes on the ring; fixed at creation.
     pub vnodes: u32,
-    /// The rules that make routing keys of keys.
+    /// The routing rules.
     pub rules: Rules,
     /// All registered nodes.
     pub nodes: Vec<Node>,
@@ -23,41 +23,40 @@ pub struct MapContent {
     pub groups: Vec<Group>,
     /// The placement group; its id is [`GroupId::PLACEMENT`].
     pub placement: Group,
-    /// The owner of each vnode, by its number: as many as there are vnodes.
-    /// [`GroupId::PLACEMENT`] means that it has none yet.
+    /// The owner of each vnode, indexed by vnode. [`GroupId::PLACEMENT`] means that the vnode has no owner yet.
     pub owners: Vec<GroupId>,
-    /// What is being changed.
+    /// The changes in progress.
     pub under_way: UnderWay,
 }
 
-/// A node as others need to know it.
+/// A node's entry in the cluster map.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
-    /// Its id.
+    /// The node id.
     pub id: NodeId,
-    /// `host:port` where other nodes reach it.
+    /// The `host:port` address for other nodes.
     pub peer_address: String,
-    /// `host:port` where clients reach it.
+    /// The `host:port` address for clients.
     pub client_address: String,
-    /// Its failure domain; empty if unknown.
+    /// The node's failure domain, or empty if unknown.
     pub zone: String,
-    /// The roles that it runs.
+    /// The roles that the node runs.
     pub roles: Roles,
 }
 
 /// The roles of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Roles {
-    /// The stateless front door.
+    /// Serves client requests, without state of its own.
     pub router: bool,
-    /// Replicas of data groups.
+    /// Hosts replicas of data groups.
     pub shard: bool,
-    /// A replica of the placement group.
+    /// Hosts a replica of the placement group.
     pub placement: bool,
 }
 
 impl Roles {
-    /// All three, the default of a process.
+    /// All three roles, which is the default.
     pub const ALL: Roles = Roles {
         router: true,
         shard: true,
@@ -65,7 +64,7 @@ impl Roles {
     };
 }
 
-/// As `router+shard`, or `none`.
+/// Formats the roles as `router+shard`, or as `none`.
 impl fmt::Display for Roles {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let named = [
@@ -92,43 +91,43 @@ impl fmt::Display for Roles {
 /// A group and its members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
-    /// Its id.
+    /// The group id.
     pub id: GroupId,
-    /// Its stage of life.
+    /// The group's lifecycle state.
     pub state: GroupState,
-    /// Its members; the first is the preferred leader.
+    /// The members. The first is the preferred leader.
     pub replicas: Vec<Replica>,
 }
 
 impl Group {
-    /// The node that should lead it when all are well.
+    /// Returns the node that should lead the group when all replicas are healthy.
     pub fn preferred_leader(&self) -> Option<NodeId> {
         self.replicas.first().map(|replica| replica.node)
     }
 
-    /// The member on a node.
+    /// Returns the group's replica on a node.
     pub fn replica_on(&self, node: NodeId) -> Option<&Replica> {
         self.replicas.iter().find(|replica| replica.node == node)
     }
 
-    /// The member with an id.
+    /// Looks up a replica by id.
     pub fn replica(&self, id: ReplicaId) -> Option<&Replica> {
         self.replicas.iter().find(|replica| replica.id == id)
     }
 }
 
-/// A stage in the life of a group.
+/// The lifecycle state of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GroupState {
-    /// Decided; its nodes are to create its replicas.
+    /// The group is in the catalog, and its nodes have yet to create its replicas.
     Bootstrapping,
-    /// It has reported that it runs.
+    /// The group has reported that it is running.
     Active,
 }
 
 impl GroupState {
-    /// Whether requests can be sent to it.
+    /// Whether the group can serve requests.
     pub fn can_serve(self) -> bool {
         match self {
             GroupState::Bootstrapping => false,
@@ -140,26 +139,26 @@ impl GroupState {
 /// One member of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Replica {
-    /// Its id, never used twice.
+    /// The replica id, which is never reused.
     pub id: ReplicaId,
-    /// The node that it is on.
+    /// The node that hosts the replica.
     pub node: NodeId,
-    /// Its say in the group.
+    /// Whether the replica is a voter or a learner.
     pub role: ReplicaRole,
 }
 
-/// The say of a replica in its group.
+/// The Raft role of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReplicaRole {
-    /// It votes and counts for the majority.
+    /// The replica votes and counts toward the quorum.
     Voter,
-    /// It only follows the log.
+    /// The replica receives the log but does not vote.
     Learner,
 }
 
 impl ReplicaRole {
-    /// Whether it counts for the majority.
+    /// Whether the replica counts toward the quorum.
     pub fn votes(self) -> bool {
         match self {
             ReplicaRole::Voter => true,

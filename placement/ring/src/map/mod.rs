@@ -1,4 +1,4 @@
-//! The cluster map: what routers and nodes know of a cluster.
+//! The cluster map: the view of the cluster that routers and nodes use.
 
 mod cluster_map;
 mod content;

@@ -1,34 +1,34 @@
-//! What a cluster is changing, and the format that its nodes agree on.
+//! The cluster changes in progress, and the cluster's format level.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{FormatLevel, Group, GroupId, NodeId, ReplicaId, Revision, Rules, VnodeSet};
 
-/// Whatever of a cluster is not as it is meant to stay.
+/// The cluster changes that are planned or in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnderWay {
-    /// The format level of the cluster, from 1 on.
+    /// The cluster's format level, starting at 1.
     pub level: u32,
-    /// Nodes that are to have no replica of a data group.
+    /// The nodes that are being drained of their data group replicas.
     pub draining: BTreeSet<NodeId>,
-    /// Nodes that are to get what a drained one has, where they can.
+    /// Maps a draining node to its replacement, which receives its replicas where possible.
     pub heirs: BTreeMap<NodeId, NodeId>,
-    /// Groups that get other replicas: one change at a time.
+    /// The membership changes in progress, at most one per group.
     pub replicas: BTreeMap<GroupId, ReplicaChange>,
-    /// Vnodes that go from one group to another, by the number of the move.
+    /// The vnode moves in progress, by move number.
     pub moves: BTreeMap<u64, VnodeMove>,
-    /// Moves that are to follow, in this order, as an operator or the planner wants it.
+    /// The moves queued by an operator or the planner, in execution order.
     pub planned: Vec<PlannedMove>,
-    /// Groups that are to have no vnodes, and to go when they have none.
+    /// The groups that are being emptied of vnodes and are removed once empty.
     pub emptying: BTreeSet<GroupId>,
-    /// Nothing moves but what an operator moves.
+    /// Whether automatic rebalancing is paused. Operator moves still run.
     pub is_paused: bool,
-    /// Routing rules that come, or don't.
+    /// The state of routing rule changes.
     pub rules: NextRules,
-    /// Only in a map: replicas with lower ids that it doesn't have are gone for good, others may be still to come. 0, as it
-    /// comes from the first release, says nothing.
+    /// Set only in a map. A replica that is missing from the map was permanently removed if its id is below this one;
+    /// otherwise it may be newer than the map. The first release sends 0, which carries no information.
     pub next_replica: ReplicaId,
-    /// The same of groups.
+    /// Like `next_replica`, for groups.
     pub next_group: GroupId,
 }
 
@@ -39,64 +39,66 @@ impl UnderWay {
     }
 }
 
-/// A change of a group's replicas. Until it is done, who joins is a learner among the group's replicas, and who leaves
-/// stands there as before.
+/// A membership change of a group. Until the change completes, the joining replica is listed as a learner and the
+/// leaving replica stays listed unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaChange {
-    /// Above that of every earlier change.
+    /// The change number, greater than that of every earlier change.
     pub number: u64,
-    /// The replica that is to vote.
+    /// The replica that becomes a voter.
     pub joins: Option<ReplicaId>,
-    /// The replica that is to go.
+    /// The replica that is removed.
     pub leaves: Option<ReplicaId>,
 }
 
-/// Vnodes on their way from one group to another.
+/// A vnode move in progress between two groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VnodeMove {
-    /// The group that has what is in them.
+    /// The source group.
     pub from: GroupId,
-    /// The group that gets it.
+    /// The destination group.
     pub to: GroupId,
     /// The vnodes.
     pub vnodes: VnodeSet,
-    /// They belong to `to` already, and `from` has yet to forget them. Nothing takes that back.
+    /// Whether ownership has passed to `to`, and `from` only has to delete its copy. The flip is irreversible.
     pub is_flipped: bool,
 }
 
-/// What becomes of the routing rules. Each attempt to change them takes the next version, also if it fails: then the rules stay as
-/// they were, under that version.
+/// The state of routing rule changes. Every attempt to change the rules consumes the next version. After a failed
+/// attempt, the old rules stay in force under that version.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NextRules {
-    /// Those that are to come into force.
+    /// The rule change in progress.
     pub change: Option<RulesChange>,
-    /// Whatever was written where only the rules in force put it lies above this revision.
+    /// Every write whose location depends on the current rules has a revision above this one.
     pub since: Revision,
-    /// The last attempt has failed, for there is this key, whose place would have changed. Empty: groups didn't answer in time.
+    /// The key that made the last attempt fail, because the new rules would have relocated it. Empty if the attempt
+    /// timed out waiting for groups.
     pub refused: Option<Vec<u8>>,
 }
 
-/// Routing rules that come into force when no group has a key any more whose place they change.
+/// New routing rules, which take effect once no group holds a key that they would relocate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RulesChange {
-    /// The rules, under the version that they get.
+    /// The new rules, with their version.
     pub rules: Rules,
-    /// The vnodes that may have such keys.
+    /// The vnodes that may hold affected keys.
     pub vnodes: VnodeSet,
-    /// All groups have looked and found none: from now on these vnodes stand still, and they look again.
+    /// Whether the first check found no affected key in any group. The vnodes are then frozen, and the groups check
+    /// again.
     pub is_closing: bool,
-    /// Only in the catalog: the groups that have done this.
+    /// Set only in the catalog: the groups that have completed the current check.
     pub done: BTreeSet<GroupId>,
-    /// The same: the highest revision in groups whose vnodes stand still.
+    /// Set only in the catalog: the highest revision among the groups that have frozen their vnodes.
     pub since: Revision,
 }
 
-/// Vnodes that are to go from one group to another.
+/// A vnode move that has not started yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlannedMove {
-    /// The group that owns them.
+    /// The source group.
     pub from: GroupId,
-    /// The group that is to.
+    /// The destination group.
     pub to: GroupId,
     /// The vnodes.
     pub vnodes: VnodeSet,
@@ -121,15 +123,15 @@ impl Default for UnderWay {
 }
 
 impl UnderWay {
-    /// The move that a group has a part in, if there is one: there is one at a time.
+    /// Returns the number of the move that involves a group, if any. A group takes part in one move at a time.
     pub fn move_of(&self, group: GroupId) -> Option<u64> {
         let mut moves = self.moves.iter();
         let found = moves.find(|(_, known)| [known.from, known.to].contains(&group));
         found.map(|(number, _)| *number)
     }
 
-    /// Whether a group is to go, and has nothing left: no vnode, none on its way from it or to it, and no change of its
-    /// replicas. `owners` are the groups of all vnodes.
+    /// Whether a group is being emptied and is ready for removal: it has no vnodes, no vnode move and no membership
+    /// change. `owners` is the vnode owner table.
     pub fn is_emptied(&self, group: GroupId, owners: &[GroupId]) -> bool {
         self.emptying.contains(&group)
             && !self.replicas.contains_key(&group)
@@ -139,7 +141,7 @@ impl UnderWay {
 }
 
 impl ReplicaChange {
-    /// The replicas that vote when it is done.
+    /// Returns the group's voters after the change.
     pub fn voters(&self, group: &Group) -> BTreeSet<u64> {
         let votes = |id: ReplicaId, is_voter: bool| {
             (is_voter || self.joins == Some(id)) && self.leaves != Some(id)

@@ -1,5 +1,5 @@
-//! Frozen bytes: they are in logs and on disks. If one of these fails, the code is
-//! wrong, never the bytes.
+//! Golden encodings, which are persisted in logs and on disk. If one of these tests fails, fix the code and never the
+//! expected bytes.
 
 use caucus_ring::{GroupId, NodeId, PlannedMove, Revision, Roles, Rule, RuleEntry};
 
@@ -44,7 +44,7 @@ fn register_node() {
         "122f0a1908051207686f7374363a311a07686f7374363a3222017a28061210060606060606060606\
          060606060606061802",
     );
-    // As the first release does it.
+    // The encoding of the first release.
     command.level = 1;
     check(
         Command::RegisterNode(command),
@@ -91,7 +91,7 @@ fn raise_ceiling() {
 }
 
 #[test]
-fn commands_of_the_second_level() {
+fn level_2_commands() {
     let id = ChangeId {
         group: GroupId(1),
         number: 7,
@@ -148,9 +148,9 @@ fn commands_of_the_second_level() {
     }
 }
 
-/// What the second level adds stands at the end; a catalog of the first has nothing of it.
+/// The fields of level 2 are encoded at the end, and a level 1 catalog has none of them.
 #[test]
-fn the_catalog_at_the_second_level() {
+fn level_2_catalog() {
     let mut catalog = grouped();
     assert_eq!(catalog.under_way().level, 1);
     for command in [
@@ -189,7 +189,7 @@ fn the_whole_catalog() {
 }
 
 #[test]
-fn broken_catalogs_are_not_read() {
+fn corrupt_catalog_fails_to_decode() {
     let bytes = grouped().encode();
     assert!(Catalog::decode(&bytes, Revision(0)).is_ok());
     let cut = &bytes[..bytes.len() - 2];

@@ -1,4 +1,4 @@
-//! The catalog under test: verb by verb, under random commands, and in bytes.
+//! Catalog tests: individual commands, random command sequences and encodings.
 
 mod bytes;
 mod moves;
@@ -62,7 +62,7 @@ pub(super) fn record(id: u32, replicas: &[(u64, u32)], owns: std::ops::Range<u16
     }
 }
 
-/// Two groups over nodes 1 to 3.
+/// Returns two groups on nodes 1 to 3.
 pub(super) fn groups() -> Vec<GroupRecord> {
     vec![
         record(1, &[(4, 1), (5, 2), (6, 3)], 0..4),
@@ -93,7 +93,7 @@ pub(super) fn grouped() -> Catalog {
     catalog
 }
 
-/// Applies a command and checks all that holds for every one of them.
+/// Applies a command and checks the properties that hold for every command.
 pub(super) fn apply(catalog: &mut Catalog, command: Command) -> Outcome {
     let before = catalog.clone();
     let decoded = Command::decode(&command.encode());
@@ -121,7 +121,7 @@ pub(super) fn apply(catalog: &mut Catalog, command: Command) -> Outcome {
     );
     assert!(before.ceiling() <= catalog.ceiling());
     if outcome.answer.is_err() {
-        assert_eq!(&before, catalog, "a refusal leaves no trace");
+        assert_eq!(&before, catalog, "a rejected command changes nothing");
         assert_eq!(outcome.effects, []);
     }
     let told = outcome

@@ -27,7 +27,7 @@ fn step(number: u64, step: MoveStep) -> Command {
     Command::StepMove(number, step)
 }
 
-/// Two active groups: vnodes 0 to 3 are of the first.
+/// Returns a catalog with two active groups. The first owns vnodes 0 to 3.
 fn active() -> Catalog {
     let mut catalog = grouped();
     done(&mut catalog, Command::ActivateGroup(TWO));
@@ -44,7 +44,7 @@ fn vnodes_belong_to_one_group_at_a_time() {
     assert_eq!(catalog.owners()[1], ONE);
     let begun = Answer::MoveIs(MoveState::Begun);
     assert_eq!(done(&mut catalog, step(1, MoveStep::End)), begun);
-    // Nobody knows whether a flip was asked for: from now on that one does nothing.
+    // A flip may be in flight. After the restart, that flip has no effect.
     let over = Answer::MoveIs(MoveState::Over);
     assert_eq!(done(&mut catalog, step(1, MoveStep::Again)), over);
     assert_eq!(done(&mut catalog, step(1, MoveStep::Flip)), over);
@@ -59,7 +59,7 @@ fn vnodes_belong_to_one_group_at_a_time() {
     assert_eq!(
         done(&mut catalog, begin(1..3)),
         Answer::Done,
-        "it has moved"
+        "the vnodes have already moved"
     );
     let vnode = caucus_ring::Vnode(1);
     let not_there = Refusal::NotOwner { vnode, group: ONE };
@@ -67,7 +67,7 @@ fn vnodes_belong_to_one_group_at_a_time() {
 }
 
 #[test]
-fn a_plan_is_kept_until_it_is_done_and_refused_when_it_is_stale() {
+fn plan_persists_until_done_and_stale_plan_is_rejected() {
     let mut catalog = active();
     let plan = |epoch, owns| {
         let planned = |to, owns| PlannedMove {
@@ -91,23 +91,27 @@ fn a_plan_is_kept_until_it_is_done_and_refused_when_it_is_stale() {
         planned.map(|planned| planned.vnodes.len()).sum::<usize>()
     };
     done(&mut catalog, begin(0..1));
-    assert_eq!(left(&catalog), 2, "one has begun");
+    assert_eq!(left(&catalog), 2, "one move has started");
     done(&mut catalog, step(1, MoveStep::Flip));
     done(&mut catalog, step(1, MoveStep::End));
     done(&mut catalog, Command::Pause(true));
-    assert_eq!(left(&catalog), 2, "a pause only holds it up");
+    assert_eq!(left(&catalog), 2, "pausing keeps the plan");
     let now = catalog.epoch();
     assert_eq!(refused(&mut catalog, plan(now, 1..2)), Refusal::Paused);
     done(&mut catalog, Command::Pause(false));
     done(&mut catalog, Command::EmptyGroup(TWO, true));
-    assert_eq!(left(&catalog), 0, "nothing goes to a group that is removed");
+    assert_eq!(
+        left(&catalog),
+        0,
+        "moves to a group that is being removed are pruned"
+    );
     let now = catalog.epoch();
     let no_target = refused(&mut catalog, plan(now, 1..2));
     assert_eq!(no_target, Refusal::NoTarget(TWO));
 }
 
 #[test]
-fn some_group_keeps_vnodes() {
+fn last_group_cannot_be_emptied() {
     let mut catalog = active();
     done(&mut catalog, Command::EmptyGroup(ONE, true));
     let last = Command::EmptyGroup(TWO, true);
@@ -118,7 +122,7 @@ fn some_group_keeps_vnodes() {
 }
 
 #[test]
-fn an_emptied_group_goes_when_nothing_can_come_back() {
+fn emptied_group_is_retired_only_at_the_current_epoch() {
     let mut catalog = active();
     let retire = |catalog: &Catalog| {
         Command::RetireGroup(RetireGroup {
@@ -133,7 +137,7 @@ fn an_emptied_group_goes_when_nothing_can_come_back() {
     assert_eq!(
         refused(&mut catalog, now),
         Refusal::Changing(ONE),
-        "it has vnodes"
+        "the group still has vnodes"
     );
     done(&mut catalog, begin(0..4));
     done(&mut catalog, step(1, MoveStep::Flip));
@@ -142,7 +146,7 @@ fn an_emptied_group_goes_when_nothing_can_come_back() {
     assert_eq!(
         refused(&mut catalog, before),
         Refusal::Changing(ONE),
-        "by an old map"
+        "the epoch is stale"
     );
     let now = retire(&catalog);
     for _ in 0..2 {

@@ -1,4 +1,4 @@
-//! Random commands: invariants hold after each, whatever comes.
+//! Checks that the invariants hold after each command of a random sequence.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,17 +8,17 @@ use proptest::prelude::*;
 use super::*;
 use crate::planner;
 
-/// A command, or one that is made from the catalog as it is then.
+/// A fixed command, or one that is built from the current catalog.
 #[derive(Clone, Debug)]
 enum Act {
     Command(Command),
     /// The planner's next step.
     Plan,
-    /// A group says that it is empty, by the newest map.
+    /// A group reports that it is empty at the current epoch.
     Retire(u32),
-    /// These vnodes are to go from one group to another, as planned by the newest map.
+    /// A plan, at the current epoch, to move vnodes from one group to another.
     Balance(u32, u32, u16),
-    /// A later group on this node, with ids that are this far past the next ones.
+    /// An additional group on this node, with ids at this offset from the next free ones.
     Grow(u32, u32),
 }
 
@@ -177,7 +177,7 @@ proptest! {
         let mut twin = catalog.clone();
         for act in acts {
             let Some(command) = command(&catalog, act) else { continue };
-            // `apply` here checks what holds for every command.
+            // The test helper `apply` checks the properties of every command.
             let outcome = apply(&mut catalog, command.clone());
             prop_assert_eq!(outcome, twin.apply(command));
             for group in catalog.groups() {
@@ -191,7 +191,7 @@ proptest! {
     }
 
     #[test]
-    fn foreign_bytes_do_no_harm(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
+    fn arbitrary_bytes_preserve_invariants(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
         if let Ok(command) = Command::decode(&bytes) {
             let mut catalog = grouped();
             apply(&mut catalog, command);

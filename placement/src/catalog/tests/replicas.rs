@@ -1,4 +1,4 @@
-//! Changes of replicas, and nodes that leave.
+//! Tests membership changes and node removal.
 
 use caucus_ring::{GroupId, NodeId, ReplicaRole};
 
@@ -37,7 +37,7 @@ fn spacious() -> Catalog {
     catalog
 }
 
-/// The replicas of the group: node, and whether it votes.
+/// Returns the node of each of the group's replicas, and whether the replica votes.
 fn places(catalog: &Catalog) -> Vec<(u32, bool)> {
     let replicas = &catalog.group(GROUP).unwrap().replicas;
     let place = |replica: &Replica| (replica.node.0, replica.role == ReplicaRole::Voter);
@@ -66,19 +66,19 @@ fn a_replica_moves_in_two_entries() {
     assert_eq!(
         catalog.under_way().replicas.len(),
         1,
-        "that was another one"
+        "ending a different change has no effect"
     );
     done(&mut catalog, Command::EndReplicas(id(1)));
     done(&mut catalog, Command::EndReplicas(id(1)));
     assert_eq!(
         places(&catalog),
         [(1, true), (4, true), (3, true)],
-        "in its place"
+        "the new replica takes the old one's position"
     );
     assert_eq!(
         done(&mut catalog, moves(2, 4)),
         Answer::Done,
-        "it has moved"
+        "the replica has already moved"
     );
     assert!(catalog.under_way().replicas.is_empty());
     let map = catalog.cluster_map().unwrap();
@@ -87,7 +87,7 @@ fn a_replica_moves_in_two_entries() {
 }
 
 #[test]
-fn a_move_that_is_taken_back_is_a_change_too() {
+fn rollback_is_a_new_membership_change() {
     let mut catalog = spacious();
     done(&mut catalog, moves(2, 4));
     assert_eq!(
@@ -108,13 +108,17 @@ fn a_move_that_is_taken_back_is_a_change_too() {
         [4, 5, 6].into()
     );
     done(&mut catalog, Command::EndReplicas(id(1)));
-    assert_eq!(places(&catalog).len(), 4, "the first one has not ended");
+    assert_eq!(
+        places(&catalog).len(),
+        4,
+        "ending the rolled-back change has no effect"
+    );
     done(&mut catalog, Command::EndReplicas(id(2)));
     assert_eq!(places(&catalog), [(1, true), (2, true), (3, true)]);
 }
 
 #[test]
-fn moves_are_checked() {
+fn replica_moves_are_validated() {
     let mut catalog = grouped();
     assert!(matches!(
         refused(&mut catalog, moves(2, 4)),
@@ -144,7 +148,7 @@ fn moves_are_checked() {
 }
 
 #[test]
-fn a_node_leaves_when_it_has_nothing() {
+fn node_is_removed_only_without_replicas() {
     let mut catalog = grouped();
     done(&mut catalog, Command::RaiseLevel(2));
     let change = |node, change| Command::ChangeNode(NodeId(node), change);
@@ -191,11 +195,11 @@ fn a_node_leaves_when_it_has_nothing() {
 }
 
 #[test]
-fn an_older_release_is_refused_at_a_later_level() {
+fn older_release_is_rejected_at_a_higher_level() {
     let mut catalog = grouped();
     done(&mut catalog, Command::RaiseLevel(2));
     done(&mut catalog, Command::RaiseLevel(1));
-    assert_eq!(catalog.under_way().level, 2, "it never goes back");
+    assert_eq!(catalog.under_way().level, 2, "the level never decreases");
     assert!(matches!(
         refused(&mut catalog, Command::RaiseLevel(99)),
         Refusal::Level { .. }
@@ -209,7 +213,7 @@ fn an_older_release_is_refused_at_a_later_level() {
 }
 
 #[test]
-fn the_placement_group_changes_as_others_do() {
+fn placement_group_changes_membership_like_data_groups() {
     let mut catalog = spacious();
     let change = |from, to| {
         Command::ChangeReplicas(ChangeReplicas {
@@ -232,7 +236,7 @@ fn the_placement_group_changes_as_others_do() {
         Command::EndReplicas(ChangeId { group, number })
     };
     done(&mut catalog, end(1));
-    // No data replica has the number, so it can be told from all that were there before.
+    // The id is not shared with any data replica, so it differs from all earlier ids.
     assert_eq!(members(&catalog), [(10, 4), (2, 2), (3, 3)]);
     assert!(
         catalog

@@ -1,4 +1,4 @@
-//! Verb by verb: what it does and what it refuses.
+//! Tests the effects and rejections of each command.
 
 use caucus_ring::{
     Epoch, GroupId, NodeId, ReplicaId, ReplicaRole, Revision, Roles, Rule, RuleEntry,
@@ -26,7 +26,7 @@ fn rules(prefixes: &[&str]) -> Vec<RuleEntry> {
 }
 
 #[test]
-fn nothing_goes_before_init_but_the_ceiling() {
+fn only_the_ceiling_can_change_before_init() {
     let mut catalog = Catalog::new();
     for command in [
         Command::RegisterNode(register(1, 1)),
@@ -74,7 +74,7 @@ fn init_happens_once() {
 }
 
 #[test]
-fn init_is_checked() {
+fn init_is_validated() {
     let broken = |change: fn(&mut InitCluster)| {
         let mut command = init();
         change(&mut command);
@@ -119,7 +119,7 @@ fn init_is_checked() {
 }
 
 #[test]
-fn nodes_get_ids_past_all_others() {
+fn new_node_ids_exceed_all_existing_ids() {
     let mut catalog = registered();
     for (id, storage, expected) in [
         (0, 10, 4),
@@ -165,7 +165,7 @@ fn registering_again_updates_or_does_nothing() {
 }
 
 #[test]
-fn a_node_is_its_storage() {
+fn node_id_is_bound_to_its_storage() {
     let mut catalog = registered();
     let refused = refusal(&mut catalog, Command::RegisterNode(register(2, 9)));
     let expected = Refusal::OtherStorage {
@@ -190,7 +190,7 @@ fn a_node_is_its_storage() {
 }
 
 #[test]
-fn registration_is_checked() {
+fn registration_is_validated() {
     let broken = |change: fn(&mut RegisterNode)| {
         let mut command = register(2, 2);
         change(&mut command);
@@ -232,7 +232,7 @@ fn registration_is_checked() {
 }
 
 #[test]
-fn the_first_groups_own_everything() {
+fn first_groups_own_all_vnodes() {
     let mut catalog = registered();
     assert!(
         apply(&mut catalog, Command::CreateGroups(groups()))
@@ -254,7 +254,7 @@ fn the_first_groups_own_everything() {
 }
 
 #[test]
-fn later_groups_own_nothing() {
+fn later_groups_start_without_vnodes() {
     let mut catalog = grouped();
     let owning = vec![record(3, &[(10, 1)], 0..1)];
     assert_eq!(group_fault(&mut catalog, owning), GroupFault::Vnodes);
@@ -263,7 +263,7 @@ fn later_groups_own_nothing() {
 }
 
 #[test]
-fn groups_are_checked() {
+fn new_groups_are_validated() {
     let broken = |change: fn(&mut Vec<GroupRecord>)| {
         let mut records = groups();
         change(&mut records);
@@ -324,7 +324,7 @@ fn groups_are_checked() {
         refusal(&mut registered(), none),
         Refusal::OutOfBounds { .. }
     ));
-    // The same plan twice: the ids tell.
+    // Applying the same plan twice fails, because its ids are taken.
     let twice = group_fault(&mut grouped(), groups());
     assert_eq!(twice, GroupFault::IdTaken { next: GroupId(3) });
 }
@@ -351,7 +351,7 @@ fn groups_become_active_once() {
 }
 
 #[test]
-fn rules_are_set_while_no_group_can_hold_a_key() {
+fn rules_apply_immediately_before_groups_exist() {
     let set = |expected_version, prefixes: &[&str]| {
         Command::SetRules(SetRules {
             expected_version,
@@ -378,7 +378,7 @@ fn rules_are_set_while_no_group_can_hold_a_key() {
 }
 
 #[test]
-fn rules_with_keys_come_into_force_when_all_groups_have_closed() {
+fn rules_take_effect_after_all_groups_freeze_and_rescan() {
     let set = |prefixes: &[&str]| {
         Command::SetRules(SetRules {
             expected_version: 0,
@@ -410,26 +410,31 @@ fn rules_with_keys_come_into_force_when_all_groups_have_closed() {
     assert!(!apply(&mut catalog, late).changed.catalog);
     let epoch = catalog.epoch();
     apply(&mut catalog, done(false, 1, 5));
-    assert_eq!(catalog.epoch(), epoch, "nobody has to know");
+    assert_eq!(
+        catalog.epoch(),
+        epoch,
+        "partial progress needs no new epoch"
+    );
     let is_closing = |catalog: &Catalog| {
         let change = catalog.under_way().rules.change;
         change.is_some_and(|change| change.is_closing)
     };
-    // Nothing stands still before all have answered.
+    // No vnode is frozen until all groups have completed the first scan.
     apply(&mut catalog, done(true, 2, 5));
     assert!(!is_closing(&catalog));
     apply(&mut catalog, done(false, 2, 5));
     assert!(is_closing(&catalog));
     apply(&mut catalog, done(true, 1, 70));
     assert_eq!(version(&catalog), Some(0));
-    // Whoever reads the catalog now knows it, too.
-    let read = Catalog::decode(&catalog.encode(), catalog.ceiling()).expect("its own bytes");
+    // The progress survives encoding and decoding.
+    let read = Catalog::decode(&catalog.encode(), catalog.ceiling())
+        .expect("failed to decode the catalog");
     assert_eq!(read, catalog);
     apply(&mut catalog, done(true, 2, 60));
     assert_eq!(version(&catalog), Some(1));
     let next = catalog.under_way().rules;
     assert_eq!((next.change, next.since), (None, Revision(70)));
-    // A key is in the way: the next version says the same.
+    // A key blocks the change, so the next version has the old rules.
     let none = Command::SetRules(SetRules {
         expected_version: 1,
         entries: Vec::new(),
@@ -444,7 +449,7 @@ fn rules_with_keys_come_into_force_when_all_groups_have_closed() {
 }
 
 #[test]
-fn the_ceiling_never_goes_down() {
+fn ceiling_never_decreases() {
     let mut catalog = grouped();
     let (epoch, bytes) = (catalog.epoch(), catalog.encode());
     for (to, expected) in [(100, 100), (50, 100), (100, 100), (u64::MAX, u64::MAX)] {

@@ -1,4 +1,4 @@
-//! The bytes of a command.
+//! The encoding of commands.
 
 use caucus_accounts::Changing;
 use caucus_ring::{Epoch, FormatLevel, GroupId, Node, NodeId, Revision, VnodeSet, wire};
@@ -18,8 +18,8 @@ struct Entry {
         tags = "1, 2, 3, 4, 5, 6, 8, 9, 10, 11, 16, 18, 19, 20, 21, 22, 23, 24, 25"
     )]
     verb: Option<Verb>,
-    // Reserved: 7, 12 to 15, 17 compaction.
-    // Reserved: 100 principal, 101 auth_version, for rights that `apply` will check.
+    // Reserved: 7, 12 to 15, 17 compaction. Also reserved: 100 principal and 101 auth_version, for permission checks in
+    // `apply`.
 }
 
 #[derive(Clone, PartialEq, Oneof)]
@@ -88,12 +88,12 @@ struct Step {
 struct StepOfRules {
     #[prost(uint64, tag = "1")]
     version: u64,
-    /// A group that has found nothing; 0: it has failed.
+    /// The group that found no affected key, or 0 if the change failed.
     #[prost(uint32, tag = "2")]
     group: u32,
     #[prost(uint64, tag = "3")]
     highest: u64,
-    /// If it has failed: for this key, or for the time that it took.
+    /// For a failed change, the key that blocked it. Empty after a timeout.
     #[prost(bytes = "vec", tag = "4")]
     found: Vec<u8>,
     #[prost(bool, tag = "5")]
@@ -123,7 +123,7 @@ struct Leave {
     /// 1 drain, 2 add, 3 remove, 4 replace.
     #[prost(uint32, tag = "2")]
     change: u32,
-    /// With 4: who gets its replicas.
+    /// For change 4, the replacement node.
     #[prost(uint32, tag = "3")]
     heir: u32,
 }
@@ -132,15 +132,15 @@ struct Leave {
 struct Change {
     #[prost(uint32, tag = "1")]
     group: u32,
-    /// 0: none.
+    /// The node that gets a replica, or 0 for none.
     #[prost(uint32, tag = "2")]
     to: u32,
-    /// 0: none.
+    /// The node that loses its replica, or 0 for none.
     #[prost(uint32, tag = "3")]
     from: u32,
 }
 
-/// Of a change of replicas.
+/// Identifies a membership change.
 #[derive(Clone, PartialEq, Message)]
 struct Id {
     #[prost(uint32, tag = "1")]
@@ -161,13 +161,13 @@ struct Init {
 
 #[derive(Clone, PartialEq, Message)]
 struct Register {
-    /// Id 0: to be assigned.
+    /// A node id of 0 requests that one be assigned.
     #[prost(message, optional, tag = "1")]
     node: Option<wire::Node>,
-    /// 16 bytes.
+    /// The storage id, 16 bytes.
     #[prost(bytes = "vec", tag = "2")]
     storage: Vec<u8>,
-    /// 0: the first.
+    /// The node's highest format level. Level 1 is encoded as 0.
     #[prost(uint32, tag = "3")]
     level: u32,
 }
@@ -184,7 +184,7 @@ struct NewGroup {
     id: u32,
     #[prost(message, repeated, tag = "2")]
     replicas: Vec<wire::Replica>,
-    /// Packed.
+    /// The vnodes, as a packed set.
     #[prost(bytes = "vec", tag = "3")]
     vnodes: Vec<u8>,
 }
@@ -198,7 +198,7 @@ struct Set {
 }
 
 impl Command {
-    /// Its bytes.
+    /// Encodes the command.
     pub fn encode(&self) -> Vec<u8> {
         let verb = match self {
             Command::InitCluster(init) => Verb::InitCluster(Init {
@@ -268,11 +268,11 @@ impl Command {
         Entry { verb: Some(verb) }.encode_to_vec()
     }
 
-    /// Reads a command.
+    /// Decodes a command.
     pub fn decode(bytes: &[u8]) -> Result<Command, DecodeError> {
         let verb = Entry::decode(bytes)?
             .verb
-            .ok_or(DecodeError::Missing("the verb"))?;
+            .ok_or(DecodeError::Missing("the command"))?;
         Ok(match verb {
             Verb::InitCluster(init) => Command::InitCluster(InitCluster {
                 settings: init
@@ -303,16 +303,16 @@ impl Command {
                 epoch: Epoch(epoch),
                 moves: wire::known_planned(moves)?,
             }),
-            Verb::ChangeAccounts(Changing { change }) => Command::ChangeAccounts(
-                change.ok_or(DecodeError::Missing("the change of accounts"))?,
-            ),
+            Verb::ChangeAccounts(Changing { change }) => {
+                Command::ChangeAccounts(change.ok_or(DecodeError::Missing("the accounts change"))?)
+            }
             Verb::StepMove(Step { number, step }) => {
                 let step = match step {
                     1 => MoveStep::Flip,
                     2 => MoveStep::Abort,
                     3 => MoveStep::End,
                     4 => MoveStep::Again,
-                    _ => return Err(DecodeError::Missing("the step of a move")),
+                    _ => return Err(DecodeError::Missing("the move step")),
                 };
                 Command::StepMove(number, step)
             }
@@ -331,7 +331,7 @@ impl Command {
                     1 => NodeChange::Drain,
                     2 => NodeChange::Add,
                     3 => NodeChange::Remove,
-                    _ => return Err(DecodeError::Missing("the change of a node")),
+                    _ => return Err(DecodeError::Missing("the node change")),
                 };
                 Command::ChangeNode(NodeId(node), change)
             }

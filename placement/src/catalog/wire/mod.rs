@@ -1,9 +1,8 @@
-//! The bytes of commands and of the whole catalog: protobuf messages, derived by
-//! hand.
+//! The encoding of commands and of the whole catalog: protobuf messages defined directly in Rust.
 //!
-//! **Tags are for ever**: they are in the placement group's log and on its disks.
-//! A retired tag is listed as reserved and never used again. Nodes, groups,
-//! replicas and rules are the messages of the cluster map (`caucus_ring::wire`).
+//! **Tags must never change**, because they are persisted in the placement group's log and state. A retired tag is
+//! listed as reserved and never reused. Nodes, groups, replicas and rules use the cluster map's messages
+//! (`caucus_ring::wire`).
 
 mod command;
 mod state;
@@ -12,27 +11,27 @@ use caucus_ring::{InvalidVnodeSet, wire};
 
 use super::{StorageUuid, Violation};
 
-/// Bytes that aren't what they should be.
+/// The bytes are not a valid command or catalog.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum DecodeError {
-    /// They aren't protobuf.
+    /// The bytes are not valid protobuf.
     #[error("not a protobuf message: {0}")]
     Protobuf(#[from] prost::DecodeError),
-    /// A part is missing, or this process doesn't know its kind.
+    /// A field is missing or has a kind that this process does not know.
     #[error("{0} is missing or of an unknown kind")]
     Missing(&'static str),
-    /// A part that the cluster map has too.
+    /// A message shared with the cluster map is invalid.
     #[error(transparent)]
     Map(#[from] wire::DecodeError),
-    /// A set of vnodes.
+    /// A vnode set is invalid.
     #[error(transparent)]
     Vnodes(#[from] InvalidVnodeSet),
-    /// A stored catalog whose parts contradict each other.
+    /// The stored catalog violates an invariant.
     #[error(transparent)]
     Broken(#[from] Violation),
 }
 
-/// See [`super::Settings`].
+/// The encoding of [`super::Settings`].
 #[derive(Clone, PartialEq, prost::Message)]
 struct Settings {
     #[prost(bytes = "vec", tag = "1")]
@@ -80,7 +79,7 @@ fn storage(bytes: &[u8]) -> Result<StorageUuid, DecodeError> {
     Ok(StorageUuid(bytes))
 }
 
-/// Converts each, stops at the first that can't be.
+/// Converts all items, stopping at the first error.
 fn all<A, B, E>(items: Vec<A>) -> Result<Vec<B>, DecodeError>
 where
     B: TryFrom<A, Error = E>,

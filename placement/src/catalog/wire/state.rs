@@ -1,5 +1,4 @@
-//! The bytes of the whole catalog, as it is stored and sent in snapshots. The
-//! ceiling is stored beside it.
+//! The encoding of the whole catalog, for storage and snapshots. The ceiling is stored separately.
 
 use caucus_ring::{Epoch, Group, GroupId, Node, NodeId, ReplicaId, Revision, UnderWay, wire};
 use prost::Message;
@@ -12,7 +11,7 @@ use super::{DecodeError, Settings, all, storage};
 struct State {
     #[prost(uint64, tag = "1")]
     epoch: u64,
-    /// Missing before the cluster is initialized, and then all below too.
+    /// Absent before the cluster is initialized, as are all the following fields.
     #[prost(message, optional, tag = "2")]
     settings: Option<Settings>,
     #[prost(message, optional, tag = "3")]
@@ -23,7 +22,7 @@ struct State {
     groups: Vec<wire::Group>,
     #[prost(message, repeated, tag = "6")]
     placement: Vec<wire::Replica>,
-    /// By vnode.
+    /// The owner of each vnode, indexed by vnode.
     #[prost(uint32, repeated, packed = "true", tag = "7")]
     owners: Vec<u32>,
     #[prost(uint32, tag = "8")]
@@ -43,7 +42,7 @@ struct State {
     level: u32,
     #[prost(uint32, repeated, packed = "true", tag = "17")]
     draining: Vec<u32>,
-    /// Of changes of replicas and moves; 0 before there was one.
+    /// The number of the last membership change or vnode move, or 0 if there was none.
     #[prost(uint64, tag = "18")]
     last_change: u64,
     #[prost(uint32, repeated, packed = "true", tag = "19")]
@@ -62,21 +61,20 @@ struct State {
 struct StoredNode {
     #[prost(message, optional, tag = "1")]
     node: Option<wire::Node>,
-    /// 16 bytes.
+    /// The storage id, 16 bytes.
     #[prost(bytes = "vec", tag = "2")]
     storage: Vec<u8>,
 }
 
 impl Catalog {
-    /// The bytes of everything but the ceiling and the accounts.
+    /// Encodes everything except the ceiling and the accounts.
     pub fn encode(&self) -> Vec<u8> {
         let mut state = self.cluster.as_ref().map(State::from).unwrap_or_default();
         state.epoch = self.epoch.0;
         state.encode_to_vec()
     }
 
-    /// Reads what [`encode`](Self::encode) wrote, with the ceiling that was stored
-    /// beside it, and checks all invariants.
+    /// Decodes the output of [`encode`](Self::encode), adds the separately stored ceiling, and checks all invariants.
     pub fn decode(bytes: &[u8], ceiling: Revision) -> Result<Catalog, DecodeError> {
         let state = State::decode(bytes)?;
         let epoch = Epoch(state.epoch);

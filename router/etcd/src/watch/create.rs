@@ -1,4 +1,4 @@
-//! A client's wishes for a watch.
+//! Parses watch creation requests.
 
 use bytes::Bytes;
 use caucus_etcd::etcdserverpb::WatchCreateRequest;
@@ -7,18 +7,18 @@ use caucus_etcd::{CancelReason, Refusal};
 use caucus_ring::Revision;
 use caucus_router::watch::{Event, WatchSpec};
 
-/// A watch as its client wants it.
+/// The options of a watch, as requested by the client.
 pub(super) struct Wanted {
     pub(super) spec: WatchSpec,
     no_put: bool,
     no_delete: bool,
     pub(super) fragment: bool,
-    /// It wants to hear how far it has got when nothing happens.
+    /// Whether the client wants progress notifications while the watch is idle.
     pub(super) progress_notify: bool,
 }
 
 impl Wanted {
-    /// Reads a request; `current`: the newest revision. `Err`: why there is no such watch.
+    /// Parses a create request. `current` is the latest revision. `Err` holds the cancel reason.
     pub(super) fn read(create: &WatchCreateRequest, current: Revision) -> Result<Wanted, String> {
         if create.start_revision < 0 {
             return Err(Refusal::Compacted.to_string());
@@ -36,7 +36,7 @@ impl Wanted {
         })
     }
 
-    /// Whether an event passes its filters.
+    /// Whether an event passes the watch's filters.
     pub(super) fn passes(&self, event: &Event) -> bool {
         match event.record {
             Some(_) => !self.no_put,
@@ -45,13 +45,13 @@ impl Wanted {
     }
 }
 
-/// A range that ends where it starts, or before.
+/// Whether the range end is not after its start.
 fn is_empty(create: &WatchCreateRequest) -> bool {
     let end = &create.range_end;
     !end.is_empty() && end[..] != [0] && first(create) >= *end
 }
 
-/// Without a key: the smallest.
+/// Returns the start key. An empty key means the smallest key.
 fn first(create: &WatchCreateRequest) -> Bytes {
     match create.key.is_empty() {
         true => Bytes::from_static(&[0]),
@@ -62,7 +62,7 @@ fn first(create: &WatchCreateRequest) -> Bytes {
 fn spec(create: &WatchCreateRequest, current: Revision) -> WatchSpec {
     let end = match &create.range_end[..] {
         [] => None,
-        // From the key on.
+        // An unbounded range.
         [0] => Some(Bytes::new()),
         _ => Some(create.range_end.clone()),
     };
@@ -75,7 +75,7 @@ fn spec(create: &WatchCreateRequest, current: Revision) -> WatchSpec {
         start: first(create),
         end,
         from: Some(Revision(from)),
-        // What comes later than all that there is needs no past.
+        // A watch from a future revision needs no history.
         strict: from <= current.0,
         previous: create.prev_kv,
         by_group: false,
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_revision() {
+    fn start_revision_is_resolved() {
         assert_eq!(read(0), Ok((10, false)), "from now on");
         assert_eq!(read(9), Ok((9, true)));
         assert_eq!(read(10), Ok((10, false)));

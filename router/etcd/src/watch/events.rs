@@ -1,4 +1,4 @@
-//! Events as etcd writes them.
+//! Converts events to etcd's format.
 
 use bytes::Bytes;
 use caucus_api::shard::Record;
@@ -10,10 +10,10 @@ use caucus_router::watch::Event;
 
 use crate::reply;
 
-/// Answers are divided, for clients that ask for it, when they are larger than this.
+/// For clients that request fragmentation, responses above this size are split.
 const FRAGMENT_BYTES: usize = check::MAX_REQUEST_BYTES;
 
-/// An event as a client is told it.
+/// Converts an event to etcd's format.
 pub(super) fn told(event: &Event, with_previous: bool) -> EtcdEvent {
     let previous = event.previous.as_ref().filter(|_| with_previous);
     let (kind, kv) = match &event.record {
@@ -35,7 +35,7 @@ pub(super) fn told(event: &Event, with_previous: bool) -> EtcdEvent {
 }
 
 fn key_value(key: &Bytes, record: &Record) -> KeyValue {
-    // What isn't shown isn't copied.
+    // Copy only the fields that etcd exposes.
     let shown = Record {
         value: record.value.clone(),
         create_revision: record.create_revision,
@@ -47,7 +47,7 @@ fn key_value(key: &Bytes, record: &Record) -> KeyValue {
     reply::key_value(key.clone(), shown)
 }
 
-/// One answer with events, divided for a client that can put the parts together again.
+/// Splits a response's events into fragments, for a client that can reassemble them.
 pub(super) fn divided(answer: WatchResponse, events: Vec<EtcdEvent>) -> Vec<WatchResponse> {
     let part = || WatchResponse {
         fragment: true,
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_whole_events_and_the_last_says_so() {
+    fn fragments_hold_whole_events_and_the_last_is_unflagged() {
         let event = |size| EtcdEvent {
             kv: Some(KeyValue {
                 value: vec![0; size].into(),

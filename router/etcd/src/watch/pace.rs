@@ -1,33 +1,34 @@
-//! The times at which a watch says how far it is, though nothing happens.
+//! Decides when an idle watch sends a progress notification.
 
-/// Of one watch whose client asked for that. It is looked at once an interval.
+/// The progress state of one watch with `progress_notify`. It is checked once per interval.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
-    /// Something was told since the last look.
+    /// Whether an event was sent since the last check.
     told: bool,
-    /// It was quiet, is to get to a revision, and hasn't yet.
+    /// Whether a progress notification is pending until the watch reaches its revision.
     due: bool,
 }
 
 impl Pace {
-    /// An interval is over: whether it was quiet and is to say how far it is.
+    /// Ends an interval, and returns whether the watch was idle and needs a progress notification.
     pub(super) fn look(&mut self) -> bool {
         !std::mem::take(&mut self.told) && !self.due
     }
 
-    /// It can be asked how far it is; `false`: something was told meanwhile.
+    /// Marks a progress notification as pending. Returns `false` if an event was sent in the meantime.
     pub(super) fn ask(&mut self) -> bool {
         self.due = !self.told;
         self.due
     }
 
-    /// It has got further, with or without events to tell; whether that is to be said by itself.
+    /// Records that the watch advanced, with or without events. Returns whether to send a separate progress
+    /// notification.
     pub(super) fn goes_on(&mut self, tells: bool) -> bool {
         self.told |= tells;
         std::mem::take(&mut self.due) && !tells
     }
 
-    /// It begins anew: what it was asked is forgotten.
+    /// Clears the pending notification when the watch is reopened.
     pub(super) fn restart(&mut self) {
         self.due = false;
     }
@@ -38,31 +39,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quiet_watch_speaks_every_interval() {
+    fn idle_watch_reports_progress_every_interval() {
         let mut pace = Pace::default();
         for _ in 0..3 {
             assert!(pace.look() && pace.ask());
-            assert!(!pace.look(), "it is asked once");
+            assert!(!pace.look(), "a notification is already pending");
             assert!(pace.goes_on(false));
-            assert!(!pace.goes_on(false), "it has spoken");
+            assert!(!pace.goes_on(false), "the notification is sent once");
         }
     }
 
     #[test]
-    fn progress_is_told_only_if_nothing_else_was() {
+    fn progress_is_sent_only_without_events() {
         let mut pace = Pace::default();
         assert!(!pace.goes_on(true));
-        assert!(!pace.look(), "something was told in this interval");
-        assert!(pace.look(), "nothing was in the next");
+        assert!(!pace.look(), "an event was sent in this interval");
+        assert!(pace.look(), "the next interval was idle");
         assert!(!pace.goes_on(true));
-        assert!(!pace.ask(), "an event was quicker");
+        assert!(!pace.ask(), "an event arrived first");
         assert!(!pace.look());
         assert!(pace.look() && pace.ask());
-        assert!(!pace.goes_on(true), "the event says it");
+        assert!(!pace.goes_on(true), "the event replaces the notification");
         pace.restart();
         assert!(!pace.look());
         assert!(pace.look() && pace.ask());
         pace.restart();
-        assert!(pace.look(), "it is asked again");
+        assert!(pace.look(), "a restart clears the pending notification");
     }
 }

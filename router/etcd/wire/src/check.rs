@@ -1,5 +1,4 @@
-//! Checks of a request that need no look at any key: etcd's checks, in etcd's order, with etcd's
-//! errors.
+//! Stateless request validation, with the same checks, order and errors as etcd.
 
 use std::collections::HashSet;
 
@@ -13,31 +12,30 @@ use crate::etcdserverpb::{
 use crate::v3electionpb::{LeaderKey, ProclaimRequest, ResignRequest};
 use crate::v3lockpb::UnlockRequest;
 
-/// The operations of a branch of a transaction, or the comparisons, that etcd takes unless told
-/// otherwise.
+/// etcd's default limit on the operations per transaction branch, and on the comparisons.
 pub const MAX_TXN_OPS: usize = 128;
 
-/// The size that a request may have when it is executed, unless told otherwise.
+/// etcd's default limit on the size of a request that is executed.
 pub const MAX_REQUEST_BYTES: usize = 3 << 19;
 
-/// The bytes beyond [`MAX_REQUEST_BYTES`] that a message may have before it isn't read at all.
+/// The allowance above [`MAX_REQUEST_BYTES`] beyond which a message is rejected without being read.
 pub const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
 
-/// The longest life of a lease, in seconds.
+/// The maximum lease TTL, in seconds.
 pub const MAX_LEASE_TTL_S: i64 = 9_000_000_000;
 
-/// The shortest life of a lease, in seconds: etcd gives this to who asks for less, zero or less than
-/// zero included, with its usual election timeout of a second.
+/// The minimum lease TTL, in seconds. With its default election timeout of one second, etcd raises any lower TTL to
+/// this value, including zero and negative ones.
 pub const MIN_LEASE_TTL_S: i64 = 2;
 
-/// The life of a lease, in seconds, that etcd grants for a lock or a candidate that brings none.
+/// The TTL, in seconds, of the lease that etcd grants to a lock or campaign request without one.
 pub const SESSION_TTL_S: i64 = 60;
 
-/// Checks a read.
+/// Validates a range request.
 ///
 /// # Errors
 ///
-/// An empty key; since 3.5 also what isn't an order or a target of sorting (3.4 ends with a fault there).
+/// The key is empty, or the sort order or target is undefined. etcd has the latter check since 3.5; 3.4 crashes.
 pub fn range(request: &RangeRequest) -> Result<(), Refusal> {
     key(&request.key)?;
     if SortOrder::try_from(request.sort_order).is_err()
@@ -48,11 +46,11 @@ pub fn range(request: &RangeRequest) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Checks a write.
+/// Validates a put request.
 ///
 /// # Errors
 ///
-/// An empty key; a value or lease where the old one is to be kept.
+/// The key is empty, or a value or lease is given together with `ignore_value` or `ignore_lease`.
 pub fn put(request: &PutRequest) -> Result<(), Refusal> {
     key(&request.key)?;
     if request.ignore_value && !request.value.is_empty() {
@@ -64,21 +62,20 @@ pub fn put(request: &PutRequest) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Checks a deletion.
+/// Validates a delete request.
 ///
 /// # Errors
 ///
-/// An empty key.
+/// The key is empty.
 pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), Refusal> {
     key(&request.key)
 }
 
-/// Checks a transaction with all that is nested in it.
+/// Validates a transaction, including nested ones.
 ///
 /// # Errors
 ///
-/// Too many operations, empty operations and keys, what the other checks find in the operations, and
-/// writes that would collide.
+/// There are too many operations, an operation or key is empty, an operation is invalid, or writes conflict.
 pub fn txn(request: &TxnRequest, max_ops: usize) -> Result<(), Refusal> {
     operations(request, max_ops)?;
     writes(&request.success)?;
@@ -86,14 +83,14 @@ pub fn txn(request: &TxnRequest, max_ops: usize) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Checks the grant of a lease, which comes before whether its id is taken.
+/// Validates a lease grant. This check precedes the one for a duplicate id.
 ///
-/// Any id is one, below zero too, but for zero, which has etcd choose. A time to live that is too short,
-/// zero or below isn't wrong, but [`MIN_LEASE_TTL_S`].
+/// Every id is valid, including negative ones; zero lets the server choose. A TTL that is too short, zero or negative
+/// is raised to [`MIN_LEASE_TTL_S`].
 ///
 /// # Errors
 ///
-/// A time to live over [`MAX_LEASE_TTL_S`].
+/// The TTL exceeds [`MAX_LEASE_TTL_S`].
 pub fn lease_grant(request: &LeaseGrantRequest) -> Result<(), Refusal> {
     if request.ttl > MAX_LEASE_TTL_S {
         return Err(Refusal::LeaseTtlTooLarge);
@@ -101,14 +98,14 @@ pub fn lease_grant(request: &LeaseGrantRequest) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Checks the creation of a watch, which comes before whether its id is taken.
+/// Validates a watch creation. This check precedes the one for a duplicate id.
 ///
-/// An empty key is the least one, a single zero byte. Ids below zero are ids like others, zero has etcd
-/// choose; revisions below zero are before all others. Filters that aren't defined do nothing.
+/// An empty key means the smallest key, a single zero byte. Negative ids are valid, and zero lets the server choose.
+/// Negative revisions precede all others. Undefined filters are ignored.
 ///
 /// # Errors
 ///
-/// A range with nothing in it: a reason in the answer, not an error of the call.
+/// The range is empty. This is reported as a cancel reason in the response, not as an RPC error.
 pub fn watch(request: &WatchCreateRequest) -> Result<(), CancelReason> {
     let key: &[u8] = if request.key.is_empty() {
         b"\0"
@@ -122,39 +119,39 @@ pub fn watch(request: &WatchCreateRequest) -> Result<(), CancelReason> {
     }
 }
 
-/// Checks the release of a lock. etcd deletes whatever key it is given, and that there was none is no
-/// error.
+/// Validates an unlock request. etcd deletes whichever key it is given, and a missing key is not an error.
 ///
-/// A request for a lock has nothing to check: an empty name is a name. Lease zero has etcd grant one, of
-/// [`SESSION_TTL_S`]; one that isn't there is [`Refusal::LeaseNotFound`].
+/// A lock request needs no validation, because an empty name is valid. Lease zero makes etcd grant a lease with
+/// [`SESSION_TTL_S`], and an unknown lease is [`Refusal::LeaseNotFound`].
 ///
 /// # Errors
 ///
-/// An empty key; to be said as [`Refusal::relayed`].
+/// The key is empty. Return the error through [`Refusal::relayed`].
 pub fn unlock(request: &UnlockRequest) -> Result<(), Refusal> {
     key(&request.key)
 }
 
-/// Checks a proclamation.
+/// Validates a proclaim request.
 ///
-/// What isn't the leader's key with its revision is [`Refusal::ElectionNotLeader`]. The lease is the one
-/// the value is written with, whatever the key had: one that isn't there is [`Refusal::LeaseNotFound`],
-/// zero a new one of [`SESSION_TTL_S`]. The name isn't looked at.
+/// A key and revision other than the leader's yield [`Refusal::ElectionNotLeader`].
+/// The value is written with the request's lease, regardless of the key's current lease. An unknown lease is
+/// [`Refusal::LeaseNotFound`],
+/// and lease zero means a new lease with [`SESSION_TTL_S`]. The name is ignored.
 ///
-/// A candidature has nothing to check, as a request for a lock.
+/// A campaign request, like a lock request, needs no validation.
 ///
 /// # Errors
 ///
-/// No leader, or none with a key; to be said as [`Refusal::relayed`].
+/// The leader field or its key is missing. Return the error through [`Refusal::relayed`].
 pub fn proclaim(request: &ProclaimRequest) -> Result<(), Refusal> {
     leader(request.leader.as_ref())
 }
 
-/// Checks a resignation. From what one isn't, one can always resign: no error.
+/// Validates a resign request. Resigning without being the leader is not an error.
 ///
 /// # Errors
 ///
-/// As of [`proclaim`].
+/// The same as for [`proclaim`].
 pub fn resign(request: &ResignRequest) -> Result<(), Refusal> {
     leader(request.leader.as_ref())
 }
@@ -171,7 +168,7 @@ fn key(key: &[u8]) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// A nested transaction may have what its parent leaves of the limit.
+/// Validates the operations. A nested transaction may use the part of the limit that its parent leaves.
 fn operations(request: &TxnRequest, max_ops: usize) -> Result<(), Refusal> {
     let longest = request.success.len().max(request.failure.len());
     let longest = longest.max(request.compare.len());
@@ -193,15 +190,15 @@ fn operations(request: &TxnRequest, max_ops: usize) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The writes of a list of operations, or of one nested in it.
+/// The writes of a list of operations, including nested ones.
 #[derive(Default)]
 struct Writes<'a> {
     puts: HashSet<&'a [u8]>,
     deletes: Vec<Span<'a>>,
 }
 
-/// The keys a deletion names. An end of one zero byte is taken literally here, as etcd does: such a
-/// deletion collides with nothing.
+/// The key range of a delete. As in etcd, an end of one zero byte is taken literally here, so such a delete conflicts
+/// with nothing.
 struct Span<'a> {
     key: &'a [u8],
     end: &'a [u8],
@@ -218,7 +215,7 @@ impl Span<'_> {
 }
 
 impl<'a> Writes<'a> {
-    /// A key may be put once, and not where it may have been deleted.
+    /// Records a put. A key may be put only once, and not inside a range that may be deleted.
     fn put(&mut self, key: &'a [u8], other_branch: &HashSet<&'a [u8]>) -> Result<(), Refusal> {
         if self.puts.contains(key) && !other_branch.contains(key) {
             return Err(Refusal::DuplicateKey);
@@ -231,8 +228,8 @@ impl<'a> Writes<'a> {
     }
 }
 
-/// Deletions of a list collide with its puts wherever they stand; those of a nested transaction only with
-/// what comes after it: nested transactions in their order, then the list's own puts.
+/// Detects conflicting writes. A list's own deletes conflict with its puts regardless of order. The deletes of a nested
+/// transaction conflict only with later nested transactions and with the list's own puts.
 fn writes(operations: &[RequestOp]) -> Result<Writes<'_>, Refusal> {
     let mut all = Writes::default();
     for operation in operations {

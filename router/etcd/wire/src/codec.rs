@@ -1,7 +1,7 @@
-//! Messages as bytes: prost's encoding, into a buffer of the right size from the start.
+//! A prost codec that reserves the exact buffer size before encoding.
 //!
-//! tonic's own codec lets the buffer double as it fills, which copies a large listing several times
-//! over and touches twice its memory.
+//! tonic's codec doubles the buffer as it fills, which copies a large range response several times and touches twice
+//! its memory.
 
 use std::marker::PhantomData;
 
@@ -10,7 +10,7 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
 use tonic_prost::{ProstCodec, ProstDecoder};
 
-/// The codec of all services here.
+/// The codec of all services in this crate.
 #[derive(Debug)]
 pub struct SizedCodec<T, U>(PhantomData<(T, U)>);
 

@@ -1,39 +1,39 @@
-//! Etcd's words when it refuses a request. Clients compare these texts, so they are exact.
+//! etcd's errors. Clients match on these strings, so they must be exact.
 
 use tonic::{Code, Status};
 
-/// An error of etcd's vocabulary; its text is what clients match on.
+/// An etcd error. Clients match on its text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Refusal {
     // KV
     /// A key is empty.
     #[error("etcdserver: key is not provided")]
     EmptyKey,
-    /// A put keeps the value or lease of a key that isn't there, or an operation of a transaction is empty.
+    /// A put keeps the value or lease of a missing key, or a transaction has an empty operation.
     #[error("etcdserver: key not found")]
     KeyNotFound,
-    /// A put that keeps the old value brings one.
+    /// A put has both `ignore_value` and a value.
     #[error("etcdserver: value is provided")]
     ValueProvided,
-    /// A put that keeps the old lease brings one.
+    /// A put has both `ignore_lease` and a lease.
     #[error("etcdserver: lease is provided")]
     LeaseProvided,
-    /// A transaction is too long.
+    /// A transaction has too many operations.
     #[error("etcdserver: too many operations in txn request")]
     TooManyOps,
     /// A transaction would write a key twice.
     #[error("etcdserver: duplicate key given in txn request")]
     DuplicateKey,
-    /// An order or target of sorting that isn't defined (since etcd 3.5).
+    /// The sort order or target is undefined (since etcd 3.5).
     #[error("etcdserver: invalid sort option")]
     InvalidSortOption,
-    /// The revision asked for is gone.
+    /// The requested revision has been compacted.
     #[error("etcdserver: mvcc: required revision has been compacted")]
     Compacted,
-    /// The revision asked for isn't reached yet.
+    /// The requested revision is in the future.
     #[error("etcdserver: mvcc: required revision is a future revision")]
     FutureRevision,
-    /// The quota is used up.
+    /// The storage quota is exceeded.
     #[error("etcdserver: mvcc: database space exceeded")]
     NoSpace,
 
@@ -41,24 +41,24 @@ pub enum Refusal {
     /// There is no such lease.
     #[error("etcdserver: requested lease not found")]
     LeaseNotFound,
-    /// The id is taken.
+    /// The lease id is in use.
     #[error("etcdserver: lease already exists")]
     LeaseExists,
-    /// The time to live is over the limit.
+    /// The TTL exceeds the maximum.
     #[error("etcdserver: too large lease TTL")]
     LeaseTtlTooLarge,
 
     // Lock and election
-    /// The lease of who waited for a lock is gone (since etcd 3.5: 3.4 says the lock is held).
+    /// The lease of a client waiting for a lock has expired (since etcd 3.5; 3.4 reports the lock as acquired).
     #[error("mutex: session is expired")]
     SessionExpired,
-    /// A leader gives up or proclaims without saying who it is.
+    /// A resign or proclaim request has no leader field.
     #[error("\"leader\" field must be provided")]
     LeaderNotProvided,
-    /// There is no leader to name.
+    /// The election has no leader.
     #[error("election: no leader")]
     ElectionNoLeader,
-    /// The one that proclaims doesn't lead, or leads no more.
+    /// The caller of `Proclaim` is not the current leader.
     #[error("election: not leader")]
     ElectionNotLeader,
 
@@ -68,28 +68,28 @@ pub enum Refusal {
     WatchCanceled,
 
     // Cluster
-    /// The member's id is taken.
+    /// The member id is in use.
     #[error("etcdserver: member ID already exist")]
     MemberExists,
     /// Another member has this address.
     #[error("etcdserver: Peer URLs already exists")]
     PeerUrlExists,
-    /// The change would leave too few members that run.
+    /// The change would leave too few running members.
     #[error("etcdserver: re-configuration failed due to not enough started members")]
     MemberNotEnoughStarted,
-    /// An address isn't one, or there is none.
+    /// A member URL is invalid or missing.
     #[error("etcdserver: given member URLs are invalid")]
     MemberBadUrls,
     /// There is no such member.
     #[error("etcdserver: member not found")]
     MemberNotFound,
-    /// Only learners are promoted.
+    /// Only a learner can be promoted.
     #[error("etcdserver: can only promote a learner member")]
     MemberNotLearner,
-    /// The learner is behind.
+    /// The learner has not caught up with the leader.
     #[error("etcdserver: can only promote a learner member which is in sync with leader")]
     LearnerNotReady,
-    /// The cluster has as many learners as it may.
+    /// The cluster has the maximum number of learners.
     #[error("etcdserver: too many learner members in cluster")]
     TooManyLearners,
     /// The request is for another cluster.
@@ -97,119 +97,119 @@ pub enum Refusal {
     ClusterIdMismatch,
 
     // Maintenance
-    /// Leadership can't go to this member.
+    /// Leadership cannot be transferred to this member.
     #[error("etcdserver: bad leader transferee")]
     BadLeaderTransferee,
-    /// The version of a downgrade can't be read.
+    /// The downgrade target version is malformed.
     #[error("etcdserver: wrong downgrade target version format")]
     WrongDowngradeVersionFormat,
-    /// The version of a downgrade isn't one below.
+    /// The downgrade target is not the previous version.
     #[error("etcdserver: invalid downgrade target version")]
     InvalidDowngradeTargetVersion,
-    /// A downgrade is under way.
+    /// A downgrade is in progress.
     #[error("etcdserver: cluster has a downgrade job in progress")]
     DowngradeInProcess,
-    /// No downgrade is under way.
+    /// No downgrade is in progress.
     #[error("etcdserver: no inflight downgrade job")]
     NoInflightDowngrade,
 
     // Auth
-    /// Nobody has to say who they are.
+    /// Authentication is disabled.
     #[error("etcdserver: authentication is not enabled")]
     AuthNotEnabled,
-    /// A user has to have a name.
+    /// The user name is empty.
     #[error("etcdserver: user name is empty")]
     UserEmpty,
     /// There is no such user.
     #[error("etcdserver: user name not found")]
     UserNotFound,
-    /// A role has to have a name.
+    /// The role name is empty.
     #[error("etcdserver: role name is empty")]
     RoleEmpty,
     /// There is no such role.
     #[error("etcdserver: role name not found")]
     RoleNotFound,
-    /// A role is to be given nothing.
+    /// A grant to a role has no permission.
     #[error("etcdserver: permission not given")]
     PermissionNotGiven,
     /// `AuthEnable` without the user `root`.
     #[error("etcdserver: root user does not exist")]
     RootUserNotExist,
-    /// `AuthEnable` while `root` lacks its role.
+    /// `AuthEnable` while the user `root` lacks the role `root`.
     #[error("etcdserver: root user does not have root role")]
     RootRoleNotExist,
-    /// `UserAdd` of a user that there is.
+    /// `UserAdd` for an existing user.
     #[error("etcdserver: user name already exists")]
     UserExists,
-    /// `RoleAdd` of a role that there is.
+    /// `RoleAdd` for an existing role.
     #[error("etcdserver: role name already exists")]
     RoleExists,
-    /// A wrong name or password.
+    /// The user name or password is wrong.
     #[error("etcdserver: authentication failed, invalid user ID or password")]
     AuthFailed,
-    /// The user has no right to it.
+    /// The user lacks the required permission.
     #[error("etcdserver: permission denied")]
     PermissionDenied,
     /// `UserRevokeRole` of a role that the user lacks.
     #[error("etcdserver: role is not granted to the user")]
     RoleNotGranted,
-    /// `RoleRevokePermission` of one that the role lacks.
+    /// `RoleRevokePermission` of a permission that the role lacks.
     #[error("etcdserver: permission is not granted to the role")]
     PermissionNotGranted,
-    /// A token that has ended, or none.
+    /// The token is invalid or has expired.
     #[error("etcdserver: invalid auth token")]
     InvalidAuthToken,
-    /// A change that would leave nobody in charge, or an empty range.
+    /// The change would lock out the `root` user, or a permission's range is empty.
     #[error("etcdserver: invalid auth management")]
     InvalidAuthManagement,
 
     // Any call
-    /// The request is larger than the server takes.
+    /// The request exceeds the server's size limit.
     #[error("etcdserver: request is too large")]
     RequestTooLarge,
-    /// The server has too much to do.
+    /// The server is overloaded.
     #[error("etcdserver: too many requests")]
     TooManyRequests,
-    /// Nobody leads, and the client doesn't want to wait.
+    /// There is no leader, and the client requires one.
     #[error("etcdserver: no leader")]
     NoLeader,
-    /// Another member leads.
+    /// This member is not the leader.
     #[error("etcdserver: not leader")]
     NotLeader,
     /// The leader changed while the request waited.
     #[error("etcdserver: leader changed")]
     LeaderChanged,
-    /// Not all members of the cluster can do this.
+    /// Not all cluster members support the request.
     #[error("etcdserver: not capable")]
     NotCapable,
-    /// The server is about to end.
+    /// The server is shutting down.
     #[error("etcdserver: server stopped")]
     Stopped,
-    /// No answer in time; the request may have been executed.
+    /// The request timed out and may have been executed.
     #[error("etcdserver: request timed out")]
     Timeout,
-    /// No answer in time, as a leader failed.
+    /// The request timed out because a leader failed.
     #[error("etcdserver: request timed out, possibly due to previous leader failure")]
     TimeoutDueToLeaderFail,
-    /// No answer in time, as a connection was lost.
+    /// The request timed out because a connection was lost.
     #[error("etcdserver: request timed out, possibly due to connection lost")]
     TimeoutDueToConnectionLost,
     /// The member didn't catch up in time.
     #[error("etcdserver: request timed out, waiting for the applied index took too long")]
     TimeoutWaitAppliedIndex,
-    /// Too many members are away.
+    /// Too many members are unavailable.
     #[error("etcdserver: unhealthy cluster")]
     Unhealthy,
-    /// Members have different contents.
+    /// The members' data has diverged.
     #[error("etcdserver: corrupt cluster")]
     Corrupt,
-    /// A learner doesn't answer this.
+    /// A learner does not serve this request.
     #[error("etcdserver: rpc not supported for learner")]
     NotSupportedForLearner,
 }
 
 impl Refusal {
-    /// The code that goes with the text over gRPC.
+    /// Returns the error's gRPC status code.
     pub fn code(self) -> Code {
         match self {
             Self::EmptyKey
@@ -273,8 +273,8 @@ impl Refusal {
         }
     }
 
-    /// The error as etcd's locks and elections say it: they ask the other services as a client does, and
-    /// of what those refuse the text is left, not the code.
+    /// Returns the error as etcd's Lock and Election services report it. They call the other services as a client,
+    /// which keeps the error text but loses the code.
     pub fn relayed(self) -> Status {
         Status::unknown(self.to_string())
     }
@@ -286,22 +286,22 @@ impl From<Refusal> for Status {
     }
 }
 
-/// A reason not to make a watch. It's said in the answer to its creation, not as the status of the
-/// stream, which goes on: `created` and `canceled` are set, the id is [`NO_WATCH`].
+/// The reason why a watch was not created. It is sent in the create response, with `created` and `canceled` set and the
+/// id [`NO_WATCH`]. The stream stays open.
 ///
-/// A watch from a compacted revision isn't among these: it is made, and its next answer has `canceled`,
-/// `compact_revision` and no reason. Nor is one that the client cancels: no reason either.
+/// Two cancellations carry no reason. A watch from a compacted revision is created, and its next response has
+/// `canceled` and `compact_revision`. A watch that the client cancels has no reason either.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum CancelReason {
-    /// The range ends where it starts, or before.
+    /// The range end is not after its start.
     #[error("mvcc: watcher range is empty")]
     EmptyRange,
-    /// Another watch of the stream has this id. One that was cancelled has it no more.
+    /// Another active watch on the stream has this id. The id of a cancelled watch can be reused.
     #[error("mvcc: duplicate watch ID provided on the WatchStream")]
     DuplicateId,
 }
 
-/// The id of no watch: in answers to a progress request, and where a watch isn't made.
+/// The watch id in responses to a progress request or a failed watch creation.
 pub const NO_WATCH: i64 = -1;
 
 #[cfg(test)]
@@ -309,7 +309,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_and_code_reach_the_status() {
+    fn status_has_the_error_text_and_code() {
         let status = Status::from(Refusal::Compacted);
         assert_eq!(status.code(), Code::OutOfRange);
         let text = "etcdserver: mvcc: required revision has been compacted";

@@ -1,4 +1,4 @@
-//! Reads a message the way etcd's gateway does: leniently, and with its words when it can't.
+//! Parses JSON messages as etcd's gateway does: leniently, and with the same error texts.
 
 use base64::engine::general_purpose::STANDARD;
 use base64::{DecodeError, Engine as _};
@@ -6,13 +6,13 @@ use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::{Deserializer, Value};
 
-/// The first value of a text; none is the empty message, and what follows isn't looked at. What `null` is
-/// set to isn't set; in a list it is an empty message.
+/// Parses the first JSON value and ignores the rest. Blank input yields the default message. A `null` field is treated
+/// as unset, and `null` in a list as an empty message.
 pub(crate) fn parse<T: DeserializeOwned + Default>(text: &[u8]) -> Result<T, String> {
     if text.iter().all(u8::is_ascii_whitespace) {
         return Ok(T::default());
     }
-    // What most clients send needs no second look.
+    // Fast path: most clients send JSON that needs no normalization.
     if let Ok(message) = T::deserialize(&mut Deserializer::from_slice(text)) {
         return Ok(message);
     }
@@ -68,7 +68,7 @@ fn remove_nulls(value: &mut Value) {
     }
 }
 
-/// serde passes on nothing but the text.
+/// Whether the error is a base64 error. serde exposes only the message text.
 fn is_about_base64(error: &serde_json::Error) -> bool {
     let text = error.to_string();
     let texts = [
@@ -80,7 +80,7 @@ fn is_about_base64(error: &serde_json::Error) -> bool {
     texts.iter().any(|known| text.contains(known))
 }
 
-/// The place where the first text among the fields that hold bytes stops being base64.
+/// Returns the offset of the first invalid base64 byte in the fields of type `bytes`.
 fn first_bad_base64(value: &Value) -> Option<usize> {
     match value {
         Value::Object(fields) => fields.iter().find_map(|(name, value)| match value {
@@ -99,8 +99,8 @@ fn first_bad_base64(value: &Value) -> Option<usize> {
     }
 }
 
-/// A wrong character is at its own place, one that is missing at the start of its group of four, padding
-/// that is missing at the end.
+/// Returns the offset to report: the position of an invalid character, the start of an incomplete group of four, or the
+/// end of the text for incomplete padding.
 fn bad_byte(text: &[u8]) -> Option<usize> {
     let padding = text.iter().position(|&byte| byte == b'=');
     match STANDARD.decode(text).err()? {
@@ -120,7 +120,7 @@ mod tests {
     use crate::etcdserverpb::{RangeRequest, TxnRequest};
 
     #[test]
-    fn lenient() {
+    fn parsing_is_lenient() {
         let range = |text: &str| parse::<RangeRequest>(text.as_bytes()).expect("a message");
         let a = RangeRequest {
             key: "a".into(),
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_bytes_are_placed() {
+    fn invalid_base64_reports_its_offset() {
         let place = |key: &str| parse::<RangeRequest>(format!(r#"{{"key": "{key}"}}"#).as_bytes());
         for (key, at) in [("!", 0), ("YWFh!WFh", 4), ("YWFhY!", 5), ("YQ==YQ==", 4)] {
             let expected = format!("illegal base64 data at input byte {at}");
@@ -144,8 +144,9 @@ mod tests {
     }
 
     #[test]
-    fn cut_short() {
-        let error = parse::<RangeRequest>(br#"{"key":"#).expect_err("half a message");
+    fn truncated_json_reports_unexpected_eof() {
+        let error =
+            parse::<RangeRequest>(br#"{"key":"#).expect_err("a truncated message is rejected");
         assert_eq!(error, "unexpected EOF");
     }
 }

@@ -1,4 +1,4 @@
-//! The etcd v3 API: what goes over the wire, how requests are checked, and how JSON becomes gRPC.
+//! The etcd v3 API: wire messages, request validation, and the JSON-to-gRPC gateway.
 //!
 //! ```text
 //!  gRPC ──▶ tonic's server of a service ──┐
@@ -9,15 +9,15 @@
 //! ```
 //! use caucus_etcd::{Refusal, check, etcdserverpb::PutRequest};
 //!
-//! let refused = check::put(&PutRequest::default()).unwrap_err();
-//! assert_eq!(refused, Refusal::EmptyKey);
-//! assert_eq!(refused.to_string(), "etcdserver: key is not provided");
+//! let error = check::put(&PutRequest::default()).unwrap_err();
+//! assert_eq!(error, Refusal::EmptyKey);
+//! assert_eq!(error.to_string(), "etcdserver: key is not provided");
 //! ```
 //!
-//! Nothing here knows where keys are kept: who implements the traits does.
+//! The crate is independent of storage, which is left to the implementations of the service traits.
 
 /// The messages and services of the API.
-// Generated: what needs explaining is explained where a message is used.
+// Generated code. Messages are documented where they are used.
 #[allow(
     missing_docs,
     unreachable_pub,
@@ -37,20 +37,20 @@ pub mod mvccpb {
     include!(concat!(env!("OUT_DIR"), "/mvccpb.serde.rs"));
 }
 
-/// The service that all of gRPC asks whether a server serves.
+/// The standard gRPC health checking service.
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic)]
 pub mod health {
     tonic::include_proto!("grpc.health.v1");
 }
 
-/// The messages and the service of elections.
+/// The Election service and its messages.
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic)]
 pub mod v3electionpb {
     tonic::include_proto!("v3electionpb");
     include!(concat!(env!("OUT_DIR"), "/v3electionpb.serde.rs"));
 }
 
-/// The messages and the service of locks.
+/// The Lock service and its messages.
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic)]
 pub mod v3lockpb {
     tonic::include_proto!("v3lockpb");
@@ -69,5 +69,5 @@ pub mod real;
 pub mod script;
 
 pub use errors::{CancelReason, NO_WATCH, Refusal};
-/// One operation of a transaction, and its answer.
+/// One operation of a transaction, and its response.
 pub use etcdserverpb::{request_op::Request as OpRequest, response_op::Response as OpResponse};

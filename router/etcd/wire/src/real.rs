@@ -1,4 +1,4 @@
-//! A real etcd to compare with, where Debian's etcd-server is.
+//! Runs a real etcd for comparison tests, if Debian's etcd-server package is installed.
 
 use std::io::Write;
 use std::net::TcpListener;
@@ -17,7 +17,7 @@ const ETCD: &str = "/usr/bin/etcd";
 const START: Duration = Duration::from_secs(30);
 const ATTEMPTS: usize = 5;
 
-/// A process of etcd that ends with this.
+/// An etcd process that is killed on drop.
 pub struct Etcd {
     process: Child,
     address: String,
@@ -25,7 +25,7 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// Starts it, and waits until it serves; none if it isn't installed.
+    /// Starts etcd and waits until it serves requests. Returns `None` if etcd is not installed.
     pub async fn start() -> Option<Self> {
         if !Path::new(ETCD).exists() {
             // `tests/strict` looks for this line, and the test harness would hide the output of `eprintln!`.
@@ -38,16 +38,22 @@ impl Etcd {
                 return Some(etcd);
             }
         }
-        panic!("etcd doesn't start");
+        panic!("failed to start etcd");
     }
 
     fn spawn() -> Self {
-        // Both held until both are known, so that they differ. Others may take them before etcd does:
-        // then it ends, and the next attempt has others.
+        // Hold both ports until both are known, so that they differ. If another process takes one before etcd does,
+        // etcd exits and the next attempt uses new ports.
         let client = TcpListener::bind("127.0.0.1:0").expect("a port");
         let peer = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let client = client.local_addr().expect("an address").to_string();
-        let peer = peer.local_addr().expect("an address").to_string();
+        let client = client
+            .local_addr()
+            .expect("the listener has an address")
+            .to_string();
+        let peer = peer
+            .local_addr()
+            .expect("the listener has an address")
+            .to_string();
         let directory = TempDir::new().expect("a directory");
         let process = Command::new(ETCD)
             .args(["--name", "one", "--data-dir"])
@@ -83,21 +89,21 @@ impl Etcd {
             if client.range(request).await.is_ok() {
                 return true;
             }
-            // Nothing tells when a port is open.
+            // There is no readiness notification, so poll.
             sleep(Duration::from_millis(20)).await;
         }
         false
     }
 
-    /// The address for its clients, `host:port`.
+    /// Returns the client address, `host:port`.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// A channel to it, which connects when it has to.
+    /// Returns a channel that connects lazily.
     pub fn channel(&self) -> Channel {
         let endpoint = Endpoint::from_shared(format!("http://{}", self.address));
-        endpoint.expect("an address").connect_lazy()
+        endpoint.expect("the address is a valid URI").connect_lazy()
     }
 }
 

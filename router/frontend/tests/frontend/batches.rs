@@ -1,4 +1,4 @@
-//! `POST /v1/batch`.
+//! Tests of `POST /v1/batch`.
 
 use crate::support;
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use support::Door;
 
 #[tokio::test]
-async fn operations_are_answered_in_order_each_on_its_own() {
+async fn operations_return_independent_results_in_order() {
     let door = Door::open().await;
     let mut client = door.client().await;
     let body = json!({"operations": [
@@ -80,7 +80,7 @@ async fn operations_on_one_key_keep_their_order() {
 }
 
 #[tokio::test]
-async fn operations_that_fail_for_now_are_sent_again_with_their_ids() {
+async fn transient_failures_are_retried_with_the_same_ids() {
     let door = Door::open().await;
     let mut client = door.client().await;
     door.groups.fail([
@@ -114,7 +114,7 @@ async fn operations_that_fail_for_now_are_sent_again_with_their_ids() {
 }
 
 #[tokio::test]
-async fn bodies_that_are_no_batch() {
+async fn invalid_batch_requests_are_rejected() {
     let door = Door::open().await;
     let mut client = door.client().await;
     for body in [

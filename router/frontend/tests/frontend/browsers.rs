@@ -1,15 +1,15 @@
-//! Requests that browsers make for a page.
+//! Tests of cross-origin browser requests.
 
 use crate::support::Door;
 
 const PAGE: &str = "origin: https://other.example.org";
 
 #[tokio::test]
-async fn a_page_of_another_site_changes_nothing() {
+async fn cross_site_writes_are_rejected() {
     let door = Door::open().await;
     for mut client in [door.client().await, door.http2_client().await] {
         client.put("/v1/kv/a", "1").await;
-        // These are sent without a question first, as forms are.
+        // Browsers send these requests without a preflight, like forms.
         let body = r#"{"then": [{"op": "delete", "key": "a"}]}"#;
         let plain = "content-type: text/plain";
         let refused = client.send("POST", "/v1/txn", &[PAGE, plain], body).await;
@@ -21,7 +21,7 @@ async fn a_page_of_another_site_changes_nothing() {
         let read = client.send("GET", "/v1/kv/a", &[PAGE], "").await;
         assert_eq!(read.json()["value"], "1");
         assert_eq!(read.header("access-control-allow-origin"), None);
-        // The console's own.
+        // A same-origin request, like the console's.
         let own = ["origin: http://test", plain];
         let put = client.send("PUT", "/v1/kv/a", &own, "2").await;
         assert_eq!(put.status, 200);

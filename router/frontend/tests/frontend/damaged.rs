@@ -1,8 +1,8 @@
-//! Requests with damaged bytes: whatever comes, the node answers or closes the connection, and goes on.
+//! Fuzzes the server with corrupted requests. The node must respond or close the connection, and keep serving.
 //!
-//! What is damaged is good: every operation of the API's description, with its example and its parameters, and calls of
-//! etcd's clients over HTTP/1.1 and HTTP/2. `FUZZ_SECONDS=3600` goes on for so long, from another seed each time; a failure
-//! names its seed, and `FUZZ_SEED` begins there.
+//! The seed corpus consists of valid requests: every operation in the OpenAPI document with its example and parameters,
+//! and etcd calls over HTTP/1.1 and HTTP/2. `FUZZ_SECONDS=3600` runs for that long, with a new seed for each request. A
+//! failure prints its seed, and `FUZZ_SEED` starts from it.
 
 use std::panic::PanicHookInfo;
 use std::sync::{Mutex, Once};
@@ -22,19 +22,19 @@ use tokio::time::Instant;
 
 use crate::support::Door;
 
-/// The same in each run.
+/// The default seed, which makes runs reproducible.
 const SEED: u64 = 1;
 const CONNECTIONS: u64 = 300;
-/// Whoever has sent all is answered or left long before.
+/// A generous timeout for the server to respond or disconnect after the client has sent everything.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
-/// After an answer has begun.
+/// The time to keep reading once a response has started.
 const REST_MAX: Duration = Duration::from_secs(2);
 
-/// Panics outside of tests.
+/// The panics that occurred outside test code.
 static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// A task that panics takes nothing with it but its connection, so somebody has to look.
+/// Installs a hook that records panics. A panicking task only drops its connection and would otherwise go unnoticed.
 fn note_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -63,7 +63,7 @@ fn http1(method: &str, target: &str, content_type: &str, body: &[u8]) -> Vec<u8>
     [request.as_bytes(), b"\r\n", body].concat()
 }
 
-/// A value for a parameter, by what its schema says.
+/// Returns a valid value for a parameter, based on its schema.
 fn value(parameter: &Value) -> String {
     let schema = &parameter["schema"];
     let given = [
@@ -80,7 +80,7 @@ fn value(parameter: &Value) -> String {
     }
 }
 
-/// The requests of an operation: one without query, and one for each parameter.
+/// Builds the requests of an operation: one without a query, and one per query parameter.
 fn requests(path: &str, method: &str, operation: &Value, into: &mut Vec<Vec<u8>>) {
     let parameters = operation["parameters"].as_array();
     let parameters = || parameters.into_iter().flatten();
@@ -108,13 +108,13 @@ fn requests(path: &str, method: &str, operation: &Value, into: &mut Vec<Vec<u8>>
 
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len())
-        .expect("a short one")
+        .expect("the payload length fits in u32")
         .to_be_bytes();
     let head = [&length[1..], &[kind, flags], &stream.to_be_bytes()].concat();
     [&head, payload].concat()
 }
 
-/// A whole HTTP/2 connection with one call.
+/// Returns the client bytes of an HTTP/2 connection with one gRPC call.
 fn grpc(path: &str, message: &impl Message) -> Vec<u8> {
     const END_HEADERS: u8 = 4;
     const END_STREAM: u8 = 1;
@@ -128,15 +128,15 @@ fn grpc(path: &str, message: &impl Message) -> Vec<u8> {
         ("te", "trailers"),
         ("grpc-timeout", "200m"),
     ] {
-        // Written out, and not to be remembered.
+        // A literal header field without indexing.
         headers.push(0);
         for text in [name, value] {
-            headers.push(u8::try_from(text.len()).expect("a short one"));
+            headers.push(u8::try_from(text.len()).expect("the header length fits in u8"));
             headers.extend(text.as_bytes());
         }
     }
     let message = message.encode_to_vec();
-    let length = u32::try_from(message.len()).expect("a short one");
+    let length = u32::try_from(message.len()).expect("the message length fits in u32");
     let message = [&[0], &length.to_be_bytes()[..], &message].concat();
     [
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
@@ -147,7 +147,7 @@ fn grpc(path: &str, message: &impl Message) -> Vec<u8> {
     .concat()
 }
 
-/// Calls of etcd's clients.
+/// Adds etcd calls to the corpus.
 fn of_etcd(into: &mut Vec<Vec<u8>>) {
     let key = || b"a".as_slice().into();
     let put = pb::PutRequest {
@@ -207,7 +207,7 @@ fn of_etcd(into: &mut Vec<Vec<u8>>) {
     }
 }
 
-/// What a backup is restored with.
+/// Adds a restore request to the corpus.
 fn of_backups(into: &mut Vec<Vec<u8>>) {
     let item = Item {
         key: b"a".as_slice().into(),
@@ -242,7 +242,7 @@ async fn good_requests(door: &Door) -> Vec<Vec<u8>> {
     found
 }
 
-/// Changes some bytes, and leaves most.
+/// Applies a few random mutations.
 fn damage(bytes: &mut Vec<u8>, others: &[Vec<u8>], rng: &mut Rng) {
     const NUMBERS: [&str; 6] = [
         "0",
@@ -284,10 +284,12 @@ fn damage(bytes: &mut Vec<u8>, others: &[Vec<u8>], rng: &mut Rng) {
     }
 }
 
-/// Sends all, ends its side, and reads what there is to read. A watch may be among it, which goes on.
+/// Sends the bytes, half-closes the connection and reads the response for a limited time, because a watch never ends.
 async fn send(door: &Door, bytes: &[u8]) {
-    let mut stream = TcpStream::connect(door.addr()).await.expect("it listens");
-    // It may have heard enough before the end.
+    let mut stream = TcpStream::connect(door.addr())
+        .await
+        .expect("failed to connect to the server");
+    // The server may reject the request and close the connection early.
     if stream.write_all(bytes).await.is_err() || stream.shutdown().await.is_err() {
         return;
     }
@@ -305,7 +307,7 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_requests_harm_nobody() {
+async fn corrupted_requests_cause_no_panic_or_hang() {
     note_panics();
     let door = Door::open().await;
     let good = good_requests(&door).await;
@@ -337,9 +339,9 @@ async fn damaged_requests_harm_nobody() {
     door.close().await;
 }
 
-/// A watch has nothing to say, and would wait for ever.
+/// An idle watch would otherwise wait forever.
 #[tokio::test]
-async fn who_breaks_off_in_the_middle_of_a_body_is_left() {
+async fn a_truncated_body_ends_the_request() {
     let door = Door::open().await;
     for body in [
         "",

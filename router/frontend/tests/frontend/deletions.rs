@@ -1,4 +1,4 @@
-//! Deletions of ranges that are too large for one transaction.
+//! Tests of range deletions that are too large for one transaction.
 
 use crate::support::Door;
 use crate::support::groups::REMOVED_MAX;
@@ -6,7 +6,7 @@ use crate::support::groups::REMOVED_MAX;
 use serde_json::json;
 
 #[tokio::test]
-async fn a_large_range_is_deleted_in_pieces() {
+async fn a_large_range_is_deleted_in_chunks() {
     let door = Door::open().await;
     let mut client = door.client().await;
     let keys = 2 * REMOVED_MAX + 17;
@@ -16,7 +16,7 @@ async fn a_large_range_is_deleted_in_pieces() {
     }
     assert_eq!(client.put("/v1/kv//one/planet", "v").await.status, 201);
     let removal = json!({"then": [{"delete": {"prefix": "/one/place/"}}]}).to_string();
-    // A request with a name is executed once, and so at one revision or not at all.
+    // A request with an idempotency key must be atomic, so it cannot be split.
     let named = ["idempotency-key: once"];
     let refused = client.send("POST", "/v1/txn", &named, removal.clone());
     assert!(refused.await.status.is_client_error());

@@ -1,16 +1,16 @@
-//! The API's description and the dispatcher have the same routes.
+//! Tests that the OpenAPI document and the dispatcher have the same routes.
 
 use std::collections::BTreeSet;
 
 use crate::support::Door;
 
-/// A path with something in the place of each name.
+/// Fills each parameter of a path template with a value.
 fn filled(path: &str) -> String {
     let mut filled = String::new();
     let mut parts = path.split('{');
     filled.push_str(parts.next().unwrap_or_default());
     for part in parts {
-        let (name, rest) = part.split_once('}').expect("it is closed");
+        let (name, rest) = part.split_once('}').expect("the brace is closed");
         filled.push_str(match name {
             "lease" | "node" | "group" | "vnode" => "1",
             "file" => "docs.js",
@@ -22,7 +22,7 @@ fn filled(path: &str) -> String {
     filled
 }
 
-/// Whether a path is one that a described path stands for.
+/// Whether a path matches a path template.
 fn is_one(described: &str, path: &str) -> bool {
     let (described, path) = (described.split('/'), path.split('/'));
     described.clone().count() == path.clone().count()
@@ -32,22 +32,27 @@ fn is_one(described: &str, path: &str) -> bool {
 }
 
 #[tokio::test]
-async fn each_path_has_the_methods_that_are_described() {
+async fn each_path_allows_the_described_methods() {
     let door = Door::open().await;
     let mut client = door.client().await;
     let described = client.get("/v1/openapi.json").await.json();
-    let paths = described["paths"].as_object().expect("there are paths");
+    let paths = described["paths"]
+        .as_object()
+        .expect("the document has paths");
     assert!(paths.len() > 60, "{} paths", paths.len());
-    // What hangs below a key is a key too.
+    // A path below a key is also a key.
     for path in paths.keys().filter(|path| !path.contains("{key}/")) {
         let asked = filled(path);
         let answer = client.send("PATCH", &asked, &[], "").await;
         answer.is_problem(405, "method_not_allowed");
-        let allowed = answer.header("allow").expect("it names them").split(", ");
-        // Whoever has GET may have HEAD: that needs no description.
+        let allowed = answer
+            .header("allow")
+            .expect("the response has an Allow header")
+            .split(", ");
+        // HEAD is implied by GET and is not described.
         let allowed = allowed.filter(|method| *method != "HEAD");
         let allowed: BTreeSet<String> = allowed.map(str::to_lowercase).collect();
-        // A word of the API can also be somebody's name.
+        // A literal segment can also match another route's name parameter.
         let meant = paths.iter().filter(|(known, _)| is_one(known, &asked));
         let meant: Vec<_> = meant.flat_map(|(_, methods)| methods.as_object()).collect();
         let methods: BTreeSet<String> = meant.iter().flat_map(|all| all.keys().cloned()).collect();
@@ -57,16 +62,18 @@ async fn each_path_has_the_methods_that_are_described() {
 }
 
 #[tokio::test]
-async fn what_is_not_described_is_not_there() {
+async fn undescribed_paths_return_404() {
     let door = Door::open().await;
     let mut client = door.client().await;
     let described = client.get("/v1/openapi.json").await.json();
-    let paths = described["paths"].as_object().expect("there are paths");
+    let paths = described["paths"]
+        .as_object()
+        .expect("the document has paths");
     let words = paths.keys().flat_map(|path| path.split('/'));
     let words: BTreeSet<&str> = words
         .filter(|word| !word.is_empty() && !word.starts_with('{'))
         .collect();
-    // Below a key and below a path all is part of its name.
+    // Every segment after `{key}` or `{path}` is part of that parameter.
     let whole = |path: &&String| {
         path.starts_with("/v1/") && !path.contains("{key}") && !path.contains("{path}")
     };
@@ -82,7 +89,7 @@ async fn what_is_not_described_is_not_there() {
 }
 
 #[tokio::test]
-async fn it_is_sent_once() {
+async fn documentation_is_revalidated_by_etag() {
     let door = Door::open().await;
     let mut client = door.client().await;
     for path in ["/v1/openapi.json", "/v1/docs", "/v1/docs/docs.js"] {

@@ -1,4 +1,4 @@
-//! Failing groups, as clients see them, and the router's ways round them.
+//! Tests of group failures: what clients see, and how the router retries.
 
 use crate::support;
 
@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 #[tokio::test]
-async fn a_write_is_sent_again_with_the_same_id_and_applied_once() {
+async fn a_write_is_retried_with_the_same_id_and_applied_once() {
     let door = Door::open().await;
     let mut client = door.client().await;
     let lost = || Failure::Unavailable {
@@ -60,7 +60,7 @@ async fn final_failures_are_told_with_their_outcome() {
         let problem = client.get("/v1/kv/k").await.is_problem(status, code);
         assert!(problem.get("outcome").is_none(), "{problem}");
     }
-    // After an attempt that may have been applied no later answer makes the outcome known.
+    // Once an attempt may have been applied, no later failure makes the outcome known.
     let lost = Failure::Unavailable {
         reason: "lost".to_owned(),
         unknown: true,
@@ -75,7 +75,7 @@ async fn final_failures_are_told_with_their_outcome() {
 }
 
 #[tokio::test]
-async fn the_deadline_ends_what_no_group_answers() {
+async fn unanswered_requests_fail_at_the_deadline() {
     let door = Door::open().await;
     let mut client = door.client().await;
     door.groups.fail([None]);
@@ -109,7 +109,7 @@ async fn a_group_without_a_leader_is_unavailable() {
 }
 
 #[tokio::test]
-async fn a_silent_replica_is_left_before_the_deadline() {
+async fn an_unresponsive_replica_is_retried_before_the_deadline() {
     let options = RouterOptions {
         attempt_timeout: Duration::from_millis(20),
         ..RouterOptions::default()
@@ -122,7 +122,7 @@ async fn a_silent_replica_is_left_before_the_deadline() {
     assert_eq!(door.groups.ids().len(), 3);
 }
 
-/// The group never answers the first scan. A second attempt would succeed at once.
+/// The group never responds to the first scan. A second attempt would succeed immediately.
 #[tokio::test]
 async fn a_scan_is_repeated_only_if_its_node_fails_a_probe() {
     let options = RouterOptions {
@@ -175,7 +175,7 @@ async fn a_moved_key_waits_for_the_newer_map() {
 }
 
 #[tokio::test]
-async fn reads_ask_for_what_was_seen_and_groups_hear_how_far_writes_are() {
+async fn requests_carry_the_observed_revision_and_session_progress() {
     let door = Door::open().await;
     let mut client = door.client().await;
     for n in 0..200 {
@@ -196,7 +196,7 @@ async fn connections_are_bounded_and_idle_ones_are_closed() {
         ..HttpOptions::default()
     };
     let door = Door::without_map(RouterOptions::default(), http).await;
-    // It says nothing, or too little to tell HTTP/1.1 from HTTP/2: it is closed, and makes room.
+    // A client that sends nothing, or an incomplete request, is disconnected and frees its slot.
     for beginning in [&b""[..], b"P", b"GET / HTTP/1.1\r\nho"] {
         let mut silent = TcpStream::connect(door.addr()).await.unwrap();
         tokio::io::AsyncWriteExt::write_all(&mut silent, beginning)
@@ -209,12 +209,11 @@ async fn connections_are_bounded_and_idle_ones_are_closed() {
     door.close().await;
 }
 
-/// A store with one write in it, and a router that has seen nothing and will be told that its first id
-/// is too old.
+/// Returns a non-empty store and a fresh router whose first request ID will be rejected as expired.
 async fn stale() -> (Door, Router) {
     let door = Door::open().await;
     let mut client = door.client().await;
-    // The fresh router has the same session: its sequence is not to meet this one's.
+    // The fresh router shares this session, so advance the sequence to keep their IDs from colliding.
     for count in 1..=2 {
         let put = client.put("/v1/kv/k", "v").await;
         assert_eq!(put.json()["version"], count);
@@ -232,7 +231,7 @@ fn put() -> Write {
     }
 }
 
-/// The last two writes came under ids of their own, the second with a newer stamp.
+/// Asserts that the last two writes had distinct IDs, the second with a newer stamp.
 fn is_anew(ids: &[RequestId]) {
     let [.., first, second] = ids else {
         panic!("{ids:?}");
@@ -242,7 +241,7 @@ fn is_anew(ids: &[RequestId]) {
 }
 
 #[tokio::test]
-async fn a_router_that_has_seen_nothing_writes_under_a_newer_id() {
+async fn a_fresh_router_retries_an_expired_id_with_a_newer_one() {
     let (door, fresh) = stale().await;
     let deadline = Instant::now() + Duration::from_secs(20);
     fresh.write(put(), None, deadline).await.unwrap();

@@ -1,4 +1,4 @@
-//! `/v1/kv/{key}`: one key, over a real listener.
+//! Tests of `/v1/kv/{key}` over a real listener.
 
 use crate::support;
 
@@ -7,7 +7,7 @@ use serde_json::json;
 use support::Door;
 
 #[tokio::test]
-async fn a_key_lives() {
+async fn a_key_is_created_updated_read_and_deleted() {
     let door = Door::open().await;
     let mut client = door.client().await;
     let created = client.put("/v1/kv/%2Fservice%2Fbatman", "robin").await;
@@ -19,7 +19,7 @@ async fn a_key_lives() {
     assert_eq!(created.json(), expected);
 
     let updated = client.put("/v1/kv//service/batman", "alfred").await;
-    assert_eq!(updated.status, 200, "the same key, written another way");
+    assert_eq!(updated.status, 200, "the same key, encoded differently");
     assert_eq!(updated.json()["version"], 2);
 
     let read = client.get("/v1/kv/%2Fservice/batman").await;
@@ -49,7 +49,7 @@ async fn a_key_lives() {
 
     let missing = client.get("/v1/kv//service/batman").await;
     let problem = missing.is_problem(404, "key_not_found");
-    assert!(problem.get("outcome").is_none(), "reads have none");
+    assert!(problem.get("outcome").is_none(), "reads have no outcome");
     assert!(missing.header("caucus-revision").is_some());
     door.close().await;
 }
@@ -116,7 +116,7 @@ async fn values_keep_their_media_type() {
 }
 
 #[tokio::test]
-async fn conditions_are_http_own() {
+async fn conditional_requests_follow_http_semantics() {
     let door = Door::open().await;
     let mut client = door.client().await;
     let mut put = async |headers: &[&str]| client.send("PUT", "/v1/kv/k", headers, "v").await;
@@ -182,7 +182,7 @@ async fn conditions_are_http_own() {
 }
 
 #[tokio::test]
-async fn keys_that_are_no_keys_leave_the_connection_usable() {
+async fn invalid_requests_leave_the_connection_usable() {
     let door = Door::open().await;
     let mut client = door.client().await;
     let long = "a".repeat(4097);
@@ -219,7 +219,7 @@ async fn keys_that_are_no_keys_leave_the_connection_usable() {
 }
 
 #[tokio::test]
-async fn any_bytes_are_a_key_through_key64() {
+async fn binary_keys_work_through_key64() {
     let door = Door::open().await;
     let mut client = door.client().await;
     let put = client.send("PUT", "/v1/kv?key64=_wA", &[], "v").await;
@@ -232,7 +232,7 @@ async fn any_bytes_are_a_key_through_key64() {
 }
 
 #[tokio::test]
-async fn large_bodies_are_refused_and_the_connection_goes_on() {
+async fn oversized_bodies_are_rejected_and_the_connection_stays_usable() {
     let door = Door::open().await;
     let mut client = door.client().await;
     let largest = vec![b'x'; VALUE_BYTES_MAX];
@@ -251,7 +251,7 @@ async fn large_bodies_are_refused_and_the_connection_goes_on() {
 }
 
 #[tokio::test]
-async fn http2_speaks_the_same() {
+async fn http2_behaves_like_http1() {
     let door = Door::open().await;
     let mut client = door.http2_client().await;
     assert_eq!(client.put("/v1/kv//a/b/c", "v").await.status, 201);

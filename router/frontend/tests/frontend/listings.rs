@@ -1,4 +1,4 @@
-//! `GET /v1/kv`: listings over several groups.
+//! Tests of `GET /v1/kv` listings across groups.
 
 use crate::support;
 
@@ -11,7 +11,7 @@ use support::Door;
 use support::client::Client;
 use tokio::time::Instant;
 
-/// Keys in many directories, so that they lie in all groups; some in one directory.
+/// Starts a server with keys in many directories, so that all groups hold some, and with several keys in one directory.
 async fn filled() -> (Door, Client, Vec<String>) {
     let door = Door::open().await;
     let mut client = door.client().await;
@@ -70,7 +70,7 @@ async fn groups_are_merged_in_order() {
 }
 
 #[tokio::test]
-async fn cursors_walk_through_all_pages() {
+async fn cursors_page_through_all_keys() {
     let (_door, mut client, keys) = filled().await;
     for limit in [1, 7, 50, 51] {
         let mut seen = Vec::new();
@@ -99,12 +99,12 @@ async fn cursors_walk_through_all_pages() {
         .is_problem(400, "unknown_query_parameter");
     let answer = client.send("POST", "/v1/kv", &[], "x").await;
     answer.is_problem(405, "method_not_allowed");
-    // The others with `key64`.
+    // `PUT` and `DELETE` are allowed with `key64`.
     assert_eq!(answer.header("allow"), Some("GET, PUT, DELETE"));
 }
 
 #[tokio::test]
-async fn a_delimiter_folds_over_all_groups() {
+async fn a_delimiter_groups_keys_across_all_groups() {
     let (_door, mut client, _) = filled().await;
     let page = client.get("/v1/kv?delimiter=/").await.json();
     assert_eq!(strings(&page, "prefixes", ""), ["/"]);
@@ -127,7 +127,7 @@ async fn a_delimiter_folds_over_all_groups() {
 }
 
 #[tokio::test]
-async fn a_listing_asks_again_where_a_group_stumbles() {
+async fn a_listing_retries_transient_group_failures() {
     use caucus_api::Failure;
     let (door, mut client, keys) = filled().await;
     door.groups.fail([
@@ -139,10 +139,10 @@ async fn a_listing_asks_again_where_a_group_stumbles() {
     assert_eq!(keys_of(&page), keys);
 }
 
-/// A router that has seen nothing gets no help from what it knows: the groups' own revisions differ,
-/// and the one of a group without any write is 0.
+/// A fresh router has no observed revision to rely on. The groups' revisions differ, and a group without writes is at
+/// 0.
 #[tokio::test]
-async fn a_listings_revision_is_not_below_what_it_shows() {
+async fn a_listing_revision_covers_all_returned_records() {
     let door = Door::open().await;
     let mut client = door.client().await;
     let all = Listing {
@@ -154,7 +154,7 @@ async fn a_listings_revision_is_not_below_what_it_shows() {
         .fresh_router()
         .list(&all, Revision(0), deadline())
         .await;
-    assert_eq!(page.unwrap().revision, Revision(0), "nothing is there");
+    assert_eq!(page.unwrap().revision, Revision(0), "the store is empty");
 
     client.put("/v1/kv/plain", "1").await;
     assert_eq!(door.groups.groups_in_use(), 1);
@@ -173,7 +173,7 @@ async fn a_listings_revision_is_not_below_what_it_shows() {
     assert_eq!((page.items.len(), newest), (41, Some(41)));
     assert_eq!(page.revision, Revision(41));
 
-    // And not below what was asked for.
+    // The revision is also at least the requested minimum.
     let page = door
         .fresh_router()
         .list(&all, Revision(60), deadline())
@@ -181,9 +181,9 @@ async fn a_listings_revision_is_not_below_what_it_shows() {
     assert_eq!(page.unwrap().revision, Revision(60));
 }
 
-/// All keys as lines, whatever the limit of a page is; then a line that says that this was all.
+/// The stream has one line per key regardless of the page limit, followed by an end marker.
 #[tokio::test]
-async fn a_stream_has_everything_and_says_so() {
+async fn a_streamed_listing_has_all_keys_and_an_end_marker() {
     let (door, mut client, keys) = filled().await;
     let ndjson = ["accept: application/x-ndjson"];
     let all = client.send("GET", "/v1/kv?revision=51", &ndjson, "").await;

@@ -1,4 +1,5 @@
-//! Routers in front of groups in memory. One program for all of it: each would be compiled and linked with the whole router.
+//! Integration tests of routers over in-memory groups. They form one binary, because each additional one would link the
+//! whole router again.
 
 mod batches;
 mod browsers;

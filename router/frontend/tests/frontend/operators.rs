@@ -1,4 +1,4 @@
-//! Views for operators and machines.
+//! Tests of the operator endpoints and probes.
 
 use crate::support;
 
@@ -39,7 +39,7 @@ async fn the_cluster_is_described() {
 }
 
 #[tokio::test]
-async fn probes() {
+async fn probes_report_liveness_readiness_and_metrics() {
     let door = Door::open().await;
     let mut client = door.client().await;
     assert_eq!(client.get("/healthz").await.status, 200);
@@ -61,7 +61,7 @@ async fn probes() {
 }
 
 #[tokio::test]
-async fn other_routes_and_methods() {
+async fn unknown_routes_methods_and_values_are_rejected() {
     let door = Door::open().await;
     let mut client = door.client().await;
     for path in ["/", "/v1", "/v1/kvx", "/v2/kv/k", "/v1/batch/"] {

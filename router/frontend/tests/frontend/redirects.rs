@@ -1,4 +1,4 @@
-//! Several nodes behind real peer ports: the router finds whoever leads, and finds the next one.
+//! Tests of leader discovery and failover, with several nodes on real peer ports.
 
 use crate::support;
 
@@ -22,11 +22,11 @@ use tokio_util::sync::CancellationToken;
 
 const CLUSTER: &str = "test";
 
-/// A node of three that share one state: consensus is somebody else's test.
+/// One of three mock nodes that share their state. Consensus is tested elsewhere.
 struct Replicas {
     node: u32,
     leader: Arc<AtomicU32>,
-    /// A node that thinks it leads and has no majority.
+    /// The node that considers itself the leader but has no quorum.
     deposed: Arc<AtomicU32>,
     groups: Arc<MemoryGroups>,
 }
@@ -147,24 +147,28 @@ impl Cluster {
 }
 
 #[tokio::test]
-async fn the_leader_is_found_and_remembered() {
+async fn the_leader_is_discovered_and_cached() {
     let cluster = cluster().await;
     cluster.put("k").await;
     assert_eq!(cluster.known_leader("k"), Some(NodeId(2)));
     cluster.leader.store(3, Ordering::SeqCst);
     cluster.put("k").await;
     assert_eq!(cluster.known_leader("k"), Some(NodeId(3)));
-    assert_eq!(cluster.groups.ids().len(), 2, "only leaders took them");
+    assert_eq!(
+        cluster.groups.ids().len(),
+        2,
+        "only leaders accepted the writes"
+    );
 }
 
 #[tokio::test]
-async fn a_lost_leader_is_left_for_the_next() {
+async fn the_router_fails_over_to_the_next_leader() {
     let mut cluster = cluster().await;
     cluster.put("k").await;
     let (stop, ended) = cluster.nodes.remove(1);
     stop.cancel();
     ended.await.unwrap();
-    // The others still name the node that is gone; then nobody leads; then node 1 does.
+    // The other nodes first name the stopped node, then no leader, then node 1.
     let elected = cluster.leader.clone();
     let ((), ()) = tokio::join!(cluster.put("k"), async {
         for leader in [0, 1] {
@@ -176,7 +180,7 @@ async fn a_lost_leader_is_left_for_the_next() {
 }
 
 #[tokio::test]
-async fn a_leader_without_a_majority_does_not_hold_its_callers() {
+async fn a_leader_without_a_quorum_does_not_block_callers() {
     let cluster = cluster().await;
     cluster.put("k").await;
     cluster.deposed.store(2, Ordering::SeqCst);
@@ -186,7 +190,7 @@ async fn a_leader_without_a_majority_does_not_hold_its_callers() {
 }
 
 #[tokio::test]
-async fn a_batch_finds_its_way_too() {
+async fn a_batch_follows_leader_redirects() {
     let cluster = cluster().await;
     let ops = (0..30)
         .map(|n| {

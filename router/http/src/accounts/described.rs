@@ -1,4 +1,4 @@
-//! The description of what `accounts` answers.
+//! The OpenAPI description of the `accounts` routes.
 
 use serde_json::json;
 
@@ -37,23 +37,19 @@ fn of_auth() -> Vec<Operation> {
         openapi::get(
             "get_auth",
             "/v1/auth",
-            "Whether rights are checked, and who asks",
+            "Returns whether authentication is enabled, and the caller's identity",
         )
         .query(TIMEOUT)
         .gives(200, state.clone()),
-        openapi::put(
-            "set_auth",
-            "/v1/auth",
-            "Has rights checked from now on, or not",
-        )
-        .query(TIMEOUT)
-        .takes::<Switch>()
-        .gives(200, state)
-        .fails(CHANGED),
+        openapi::put("set_auth", "/v1/auth", "Enables or disables authentication")
+            .query(TIMEOUT)
+            .takes::<Switch>()
+            .gives(200, state)
+            .fails(CHANGED),
         openapi::post(
             "sign_in",
             "/v1/auth/token",
-            "Gives a token for a name and a password",
+            "Issues a token for a user name and password",
         )
         .query(TIMEOUT)
         .takes::<SignIn>()
@@ -63,16 +59,20 @@ fn of_auth() -> Vec<Operation> {
         openapi::post(
             "open_session",
             "/v1/auth/session",
-            "The same as a cookie, for browsers",
+            "Sets a session cookie for a user name and password",
         )
         .query(TIMEOUT)
         .takes::<SignIn>()
         .example(sign_in)
         .gives(200, fields().numbers("expires"))
         .fails(&[Code::NotSignedIn, Code::NotGuarded]),
-        openapi::delete("close_session", "/v1/auth/session", "Forgets the cookie")
-            .query(TIMEOUT)
-            .done(),
+        openapi::delete(
+            "close_session",
+            "/v1/auth/session",
+            "Clears the session cookie",
+        )
+        .query(TIMEOUT)
+        .done(),
     ]
 }
 
@@ -80,7 +80,7 @@ fn of_users() -> Vec<Operation> {
     let user = fields().texts("name").booleans("has_password");
     let user = user.list("roles", text()).named("User");
     vec![
-        openapi::get("list_users", "/v1/users", "All users")
+        openapi::get("list_users", "/v1/users", "Lists users")
             .query(TIMEOUT)
             .gives(200, fields().list("users", user.clone()))
             .fails(REFUSED),
@@ -88,15 +88,11 @@ fn of_users() -> Vec<Operation> {
             .query(TIMEOUT)
             .gives(200, user.clone())
             .fails(&[REFUSED, &[Code::UserNotFound][..]].concat()),
-        openapi::put(
-            "set_user",
-            "/v1/users/{user}",
-            "Makes a user, or changes one",
-        )
-        .query(TIMEOUT)
-        .takes::<WantedUser>()
-        .gives(200, user)
-        .fails(CHANGED),
+        openapi::put("set_user", "/v1/users/{user}", "Creates or updates a user")
+            .query(TIMEOUT)
+            .takes::<WantedUser>()
+            .gives(200, user)
+            .fails(CHANGED),
         openapi::delete("delete_user", "/v1/users/{user}", "Deletes a user")
             .query(TIMEOUT)
             .done()
@@ -116,7 +112,7 @@ fn of_roles() -> Vec<Operation> {
         );
     let role = role.named("Role");
     vec![
-        openapi::get("list_roles", "/v1/roles", "All roles")
+        openapi::get("list_roles", "/v1/roles", "Lists roles")
             .query(TIMEOUT)
             .gives(200, fields().list("roles", role.clone()))
             .fails(REFUSED),
@@ -124,19 +120,15 @@ fn of_roles() -> Vec<Operation> {
             .query(TIMEOUT)
             .gives(200, role.clone())
             .fails(&[REFUSED, &[Code::RoleNotFound][..]].concat()),
-        openapi::put(
-            "set_role",
-            "/v1/roles/{role}",
-            "Makes a role, or changes one",
-        )
-        .query(TIMEOUT)
-        .takes::<WantedRole>()
-        .gives(200, role)
-        .fails(CHANGED),
+        openapi::put("set_role", "/v1/roles/{role}", "Creates or updates a role")
+            .query(TIMEOUT)
+            .takes::<WantedRole>()
+            .gives(200, role)
+            .fails(CHANGED),
         openapi::delete(
             "delete_role",
             "/v1/roles/{role}",
-            "Deletes a role, and takes it from all users",
+            "Deletes a role and revokes it from all users",
         )
         .query(TIMEOUT)
         .done()

@@ -1,4 +1,4 @@
-//! The permissions of a role in JSON: for a key, a prefix, or all keys from one to before another.
+//! The JSON form of a role's permissions, each for a key, a prefix or a key range.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -13,7 +13,8 @@ use crate::problem::{Problem, invalid};
 
 const ACCESS: &str = "read write readwrite";
 
-/// One of `key`, `prefix` and `from`, with `to` or to the last key; what isn't text goes into `key64` and its likes, as base64.
+/// A permission for exactly one of `key`, `prefix` and `from`. A range ends before `to`, or is unbounded without it.
+/// Binary keys go into the fields that end in `64`, as base64.
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "PermissionSet")]
@@ -55,7 +56,8 @@ impl Permitted {
             (None, None, Some(from), to) => (from, to.unwrap_or(Bytes::from_static(&[0]))),
             _ => {
                 return Err(invalid(
-                    "a permission is for one `key`, one `prefix`, or all keys `from` one on, or up `to` another",
+                    "a permission needs exactly one of `key`, `prefix` and `from`; `to` is allowed only \
+                     with `from`",
                 ));
             }
         };
@@ -73,11 +75,11 @@ fn bytes(text: Option<String>, base64: Option<String>) -> Result<Option<Bytes>, 
         (Some(text), None) => Ok(Some(text.into())),
         (None, Some(base64)) => {
             let bytes = BASE64_STANDARD.decode(base64);
-            let bytes = bytes.map_err(|_| invalid("what ends in `64` is base64"))?;
+            let bytes = bytes.map_err(|_| invalid("fields that end in `64` must be base64"))?;
             Ok(Some(bytes.into()))
         }
         (None, None) => Ok(None),
-        (Some(_), Some(_)) => Err(invalid("the same is given as text and as base64")),
+        (Some(_), Some(_)) => Err(invalid("a field is given both as text and as base64")),
     }
 }
 
@@ -119,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_permission_is_shown_as_it_is_given() {
+    fn permissions_round_trip_through_json() {
         for given in [
             json!({ "access": "read", "key": "/a" }),
             json!({ "access": "write", "prefix": "/a/" }),
@@ -128,8 +130,9 @@ mod tests {
             json!({ "access": "read", "from": "a" }),
             json!({ "access": "read", "key64": "/w==" }),
         ] {
-            let permitted: Permitted = serde_json::from_value(given.clone()).expect("it is known");
-            let permission = permitted.permission().expect("it is in order");
+            let permitted: Permitted =
+                serde_json::from_value(given.clone()).expect("the JSON matches the schema");
+            let permission = permitted.permission().expect("the permission is valid");
             assert_eq!(shown(&permission), given);
         }
         for wrong in [
@@ -139,7 +142,8 @@ mod tests {
             json!({ "access": "read", "key": "a", "key64": "YQ==" }),
             json!({ "access": "read", "key64": "?" }),
         ] {
-            let permitted: Permitted = serde_json::from_value(wrong.clone()).expect("it is known");
+            let permitted: Permitted =
+                serde_json::from_value(wrong.clone()).expect("the JSON matches the schema");
             assert!(permitted.permission().is_err(), "{wrong}");
         }
     }

@@ -18,12 +18,13 @@ use crate::params::Params;
 use crate::problem::{Code, Problem, invalid};
 use crate::{key, reply};
 
-/// `revision`: as of when; `after`: only what has changed since; `from64`: the first key, to go on with what was cut.
+/// `revision` is the revision to read at, `after` selects an incremental backup, and `from64` is the first key, for
+/// resuming an interrupted backup.
 pub(super) const PARAMS: &[&str] = &["revision", "after", "from64", "timeout"];
-/// The header that says whose backup it is.
+/// The response header with the cluster ID.
 const CLUSTER: HeaderName = HeaderName::from_static("caucus-cluster");
 
-/// Begins a stream; what is wrong with the request, or with its first part, is told before it.
+/// Starts a stream. An invalid request or a failure of the first read returns an error response instead.
 pub(crate) async fn begin(router: &Frontend, parts: &Parts) -> Result<Response<Body>, Problem> {
     if parts.method != Method::GET {
         return Err(Problem::method_not_allowed("GET"));
@@ -44,7 +45,7 @@ pub(crate) async fn begin(router: &Frontend, parts: &Parts) -> Result<Response<B
     };
     if wanted.after.is_some() && !wanted.from.is_empty() {
         return Err(invalid(
-            "changes come in the order of their revisions: `after` says where to go on",
+            "`from64` cannot be combined with `after`: changes are ordered by revision, so resume with `after`",
         ));
     }
     let cluster = router.map().ok_or_else(no_map)?.cluster_id().to_string();

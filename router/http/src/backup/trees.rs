@@ -1,7 +1,6 @@
-//! Nodes of ZooKeeper's clients among what is restored: groups put them back as they were, for nobody may write them in another
-//! way.
+//! Restores ZooKeeper znodes. Ordinary writes to them are forbidden, so the groups import their records unchanged.
 //!
-//! No session outlives its cluster, so nodes that go with one have gone.
+//! Sessions do not outlive their cluster, so ephemeral znodes are deleted after the import.
 
 use bytes::Bytes;
 use caucus_access::Frontend;
@@ -15,19 +14,19 @@ use tokio::time::Instant;
 use crate::operator::no_map;
 use crate::problem::{Code, Problem};
 
-/// Bytes that are written together, after the first record.
+/// The maximum bytes per import transaction, not counting its first record.
 const TOGETHER_BYTES: usize = 512 << 10;
 
-/// What is to be put back into trees.
+/// The znode records to restore.
 #[derive(Default)]
 pub(super) struct Restored {
-    /// With the root that each step is below.
+    /// The import steps, each with the root of its tree.
     steps: Vec<(Bytes, ZnodeStep)>,
     count: usize,
 }
 
 impl Restored {
-    /// Takes what belongs to a tree; what doesn't is given back.
+    /// Takes an entry that belongs to a znode tree, and returns any other entry.
     pub(super) fn take(&mut self, kind: Option<Kind>) -> Option<Kind> {
         let (key, record) = match &kind {
             Some(Kind::Key(item)) => (&item.key, item.record.as_ref()),
@@ -48,7 +47,7 @@ impl Restored {
         self.steps.push((root.clone(), import));
         let of_session = record.is_some_and(|record| record.lease != 0);
         if let Some(path) = znode::path(&root, key).filter(|_| of_session) {
-            // It comes after the directory that counts it.
+            // Delete the ephemeral znode. Its parent's record, which counts it, was imported earlier.
             let delete = ZnodeStep {
                 kind: ZnodeStepKind::Delete as i32,
                 path,
@@ -64,7 +63,7 @@ impl Restored {
         self.count
     }
 
-    /// Puts all of it back.
+    /// Writes all collected records.
     pub(super) async fn write(self, router: &Frontend, deadline: Instant) -> Result<(), Problem> {
         if self.steps.is_empty() {
             return Ok(());
@@ -95,7 +94,7 @@ impl Restored {
             let txn = TxnBuilder::new().operation(TxnOp::Znodes(unit));
             let done = router.execute(txn, None, deadline).await?.possible()?;
             if done.has_refused() {
-                let why = "a part of a tree of ZooKeeper's clients can't be restored without what is above it";
+                let why = "cannot restore part of a ZooKeeper tree without its parent znodes";
                 return Err(Problem::new(Code::Impossible, why));
             }
         }

@@ -1,8 +1,7 @@
-//! The OpenAPI description of the HTTP API, at `/v1/openapi.json`, and a page to read and try it, at `/v1/docs`.
+//! The OpenAPI document at `/v1/openapi.json`, and an interactive documentation page at `/v1/docs`.
 //!
-//! It can't be another thing than what is served: each operation stands beside its handler, with the types that read its
-//! body, the list of its parameters and the codes of its problems; and where no path is described no recipe is asked
-//! ([`is_described`]).
+//! The document stays in sync with the server. Each operation is declared next to its handler, with the handler's body
+//! types, parameter list and error codes, and a path that is not described never reaches a recipe ([`is_described`]).
 
 mod operation;
 mod page;
@@ -33,19 +32,19 @@ use super::{
 };
 use crate::recipes::Recipe;
 
-const ABOUT: &str = "Every node answers every request. A query parameter that a route doesn't have is refused. Errors \
-    are problems (RFC 9457): programs rely on their `code`, each status lists those that it can have, and `retryable` \
-    says whether the same request may succeed later. The header `Caucus-Revision` of an answer is the store's revision \
-    at which it was true. Where an answer is a stream, as `text/event-stream` or `application/x-ndjson`, the schema is \
-    that of one event or line; `Accept` chooses.";
+const ABOUT: &str = "Every node serves every request. Unknown query parameters are rejected. Errors are RFC 9457 problems: \
+ `code` is stable and machine-readable, each status lists its possible codes, and `retryable` indicates \
+ whether the same request may succeed later. The `Caucus-Revision` response header is the store revision \
+ at which the response is valid. For a streaming response (`text/event-stream` or \
+ `application/x-ndjson`, selected by `Accept`), the schema describes one event or line.";
 
-/// The document, and what it is compared by.
+/// The serialized document and its ETag.
 struct Described {
     json: Bytes,
     etag: HeaderValue,
 }
 
-/// `GET /v1/openapi.json`.
+/// Handles `GET /v1/openapi.json`.
 pub(super) async fn document(headers: HeaderMap) -> Answer {
     static DESCRIBED: OnceLock<Described> = OnceLock::new();
     let Described { json, etag } = DESCRIBED.get_or_init(|| {
@@ -57,14 +56,14 @@ pub(super) async fn document(headers: HeaderMap) -> Answer {
     tagged(&headers, etag, "application/json", json)
 }
 
-/// The name of some bytes that never change as long as the node runs.
+/// Returns the ETag of static content.
 fn etag(bytes: &[u8]) -> HeaderValue {
-    // Digits and quotes always make a header value.
+    // Digits and quotes are always a valid header value.
     HeaderValue::try_from(format!("\"{:016x}\"", xxh3_64(bytes)))
         .unwrap_or(HeaderValue::from_static("\"\""))
 }
 
-/// Answers with a text, or that the client has it already.
+/// Returns the content, or 304 if the client's ETag matches.
 fn tagged(
     headers: &HeaderMap,
     etag: &HeaderValue,
@@ -88,7 +87,7 @@ fn tagged(
     answer
 }
 
-/// All operations, by what they are about.
+/// Returns all operations, grouped by tag.
 fn operations() -> Vec<(&'static str, Vec<Operation>)> {
     let mut keys = kv::operations();
     keys.extend(change::operations());
@@ -113,7 +112,7 @@ fn operations() -> Vec<(&'static str, Vec<Operation>)> {
     all
 }
 
-/// The method and the path of each operation.
+/// Returns the method and path of each operation.
 #[cfg(test)]
 pub(super) fn places() -> Vec<(&'static str, &'static str)> {
     let all = operations().into_iter().flat_map(|(_, all)| all);
@@ -124,17 +123,29 @@ pub(super) fn places() -> Vec<(&'static str, &'static str)> {
 fn own_operations() -> Vec<Operation> {
     let html = "text/html; charset=utf-8";
     vec![
-        get("openapi", "/v1/openapi.json", "This description")
-            .plain()
-            .gives(200, json!({ "type": "object" })),
-        get("docs", "/v1/docs", "A page to read and try it")
-            .plain()
-            .answers_with(200, html, text()),
-        get("docs_file", "/v1/docs/{file}", "What the page consists of")
-            .plain()
-            .answers_with(200, "text/css", text())
-            .answers_with(200, "text/javascript", text())
-            .fails(&[problem::Code::NotFound]),
+        get(
+            "openapi",
+            "/v1/openapi.json",
+            "Returns this OpenAPI document",
+        )
+        .plain()
+        .gives(200, json!({ "type": "object" })),
+        get(
+            "docs",
+            "/v1/docs",
+            "Returns the interactive documentation page",
+        )
+        .plain()
+        .answers_with(200, html, text()),
+        get(
+            "docs_file",
+            "/v1/docs/{file}",
+            "Returns an asset of the documentation page",
+        )
+        .plain()
+        .answers_with(200, "text/css", text())
+        .answers_with(200, "text/javascript", text())
+        .fails(&[problem::Code::NotFound]),
     ]
 }
 
@@ -181,7 +192,7 @@ fn alive() -> Value {
     named(alive, "Alive")
 }
 
-/// The last message of a stream: a problem with some fields more.
+/// Returns the schema of a stream's final message: a problem with additional fields.
 fn end() -> Value {
     let end = problem::described().numbers("compact_revision? resume?");
     named(message("end", end), "End")
@@ -192,7 +203,7 @@ fn named(mut schema: Value, name: &str) -> Value {
     schema
 }
 
-/// Puts schemas that have names where all can refer to them.
+/// Moves named schemas into the shared components and replaces them with references.
 fn lift(value: &mut Value, schemas: &mut Map<String, Value>) {
     match value {
         Value::Array(values) => values.iter_mut().for_each(|value| lift(value, schemas)),
@@ -201,7 +212,7 @@ fn lift(value: &mut Value, schemas: &mut Map<String, Value>) {
             let Some(Value::String(name)) = fields.remove(schema::NAMED) else {
                 return;
             };
-            // What is said of a field belongs to the field.
+            // The description belongs to the field, not to the shared schema.
             let said = fields.remove("description");
             let reference = schema::refer(&name);
             schemas.insert(name, std::mem::replace(value, reference));
@@ -213,8 +224,8 @@ fn lift(value: &mut Value, schemas: &mut Map<String, Value>) {
     }
 }
 
-/// Clients are generated with numbers of 32 bits where they don't know a format, as most don't know those without a sign.
-/// And a field that may be missing is `null` by itself.
+/// Normalizes schemas for client generators. Most do not know unsigned formats and fall back to 32-bit integers, so
+/// those formats become signed. Redundant `null` defaults are removed.
 fn simplify(value: &mut Value) {
     match value {
         Value::Array(values) => values.iter_mut().for_each(simplify),
@@ -235,9 +246,9 @@ fn simplify(value: &mut Value) {
     }
 }
 
-/// Whether a path below `/v1/` is one of those that are described. A `/` at the end means nothing.
+/// Whether a path under `/v1/` is in the document. A trailing `/` is ignored.
 pub(super) fn is_described(path: &str) -> bool {
-    /// The segments of each path, by the first after `/v1/`.
+    /// The segments of each path, keyed by the first segment after `/v1/`.
     type Paths = BTreeMap<&'static str, Vec<Vec<&'static str>>>;
     static PATHS: OnceLock<Paths> = OnceLock::new();
     let paths = PATHS.get_or_init(|| {
@@ -258,7 +269,7 @@ pub(super) fn is_described(path: &str) -> bool {
 fn fits<'a>(described: &[&str], mut given: impl Iterator<Item = &'a str>) -> bool {
     for segment in described {
         match given.next() {
-            // It may have any segments, as they are or percent-encoded.
+            // `{path}` matches any number of segments, literal or percent-encoded.
             Some(_) if *segment == "{path}" => return true,
             Some(found) if segment.starts_with('{') || found == *segment => {}
             Some(_) | None => return false,

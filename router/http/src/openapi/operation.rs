@@ -1,4 +1,4 @@
-//! One operation: a method of a path, what it takes, and what it answers.
+//! A builder for OpenAPI operations.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::media;
 use crate::problem::Code;
 use crate::stream::NDJSON;
 
-/// Of any route that reads its parameters.
+/// The errors of every route that parses query parameters.
 const OF_ALL: &[Code] = &[
     Code::BadPercentEncoding,
     Code::BadQueryValue,
@@ -27,13 +27,13 @@ const OF_KEYS: &[Code] = &[Code::BadUtf8Key, Code::KeyEmpty, Code::KeyTooLong];
 /// The body of a request.
 enum Takes {
     Nothing,
-    /// JSON of a type.
+    /// JSON with the schema of a Rust type.
     Json(fn(&mut SchemaGenerator) -> Schema),
     /// A value with its media type.
     Value,
 }
 
-/// See the module.
+/// An OpenAPI operation: a method and a path, with its parameters, request body and responses.
 pub(crate) struct Operation {
     pub(super) method: &'static str,
     pub(super) path: &'static str,
@@ -48,7 +48,7 @@ pub(crate) struct Operation {
     pub(super) named: Vec<Value>,
 }
 
-/// A read. `id` is what clients call it.
+/// Starts a `GET` operation. `id` is its name in generated clients.
 pub(crate) fn get(id: &'static str, path: &'static str, summary: &'static str) -> Operation {
     Operation::new("get", id, path, summary)
 }
@@ -105,13 +105,13 @@ impl Operation {
         operation
     }
 
-    /// More than the summary says.
+    /// Sets the long description.
     pub(crate) fn more(mut self, more: &'static str) -> Operation {
         self.more = more;
         self
     }
 
-    /// The parameters that the handler allows; of several handlers one after the other.
+    /// Adds the query parameters that a handler allows. Can be called once for each of several handlers.
     pub(crate) fn query(mut self, allowed: &[&'static str]) -> Operation {
         for name in allowed {
             if self.params.iter().any(|param| param["name"] == *name) {
@@ -120,7 +120,7 @@ impl Operation {
             let (schema, said) = words::param(name).unwrap_or((json!({}), ""));
             let mut param =
                 json!({ "name": name, "in": "query", "schema": schema, "description": said });
-            // A switch may stand without a value.
+            // A flag may appear without a value.
             if param["schema"]["type"] == "boolean" {
                 param["allowEmptyValue"] = true.into();
             }
@@ -132,14 +132,15 @@ impl Operation {
         self
     }
 
-    /// Parameters that turn the answer into one of another kind are spoken of in words: an operation has one type.
+    /// Removes parameters that change the response type. They are described in prose instead, so that the operation has
+    /// one type.
     pub(crate) fn without(mut self, names: &[&str]) -> Operation {
         self.params
             .retain(|param| !names.iter().any(|name| param["name"] == *name));
         self
     }
 
-    /// A parameter that means something else here than elsewhere.
+    /// Overrides the shared schema and description of a parameter.
     pub(crate) fn param(mut self, name: &str, schema: Value, said: &str) -> Operation {
         let found = self.params.iter_mut().find(|param| param["name"] == name);
         if let Some(param) = found {
@@ -149,7 +150,7 @@ impl Operation {
         self
     }
 
-    /// A parameter that must be there.
+    /// Marks a parameter as required.
     pub(crate) fn needs(mut self, name: &str) -> Operation {
         let found = self.params.iter_mut().find(|param| param["name"] == name);
         if let Some(param) = found {
@@ -164,42 +165,48 @@ impl Operation {
         self
     }
 
-    /// `If-Match` and `If-None-Match`.
+    /// Adds the `If-Match` and `If-None-Match` headers.
     pub(crate) fn conditional(mut self) -> Operation {
         if self.method == "get" {
-            let unchanged = json!({ "description": "it is as `If-None-Match` says" });
+            let unchanged = json!({ "description": "not modified: `If-None-Match` matches" });
             self.answers.insert("304".to_owned(), unchanged);
         }
-        self.header("If-Match", "`*`, or the `ETag`s of which it must have one")
-            .header("If-None-Match", "`*`, or `ETag`s that it must not have")
-            .fails(&[Code::ConditionFailed, Code::MalformedIfMatch])
+        self.header(
+            "If-Match",
+            "`*`, or a list of `ETag`s of which one must match",
+        )
+        .header(
+            "If-None-Match",
+            "`*`, or a list of `ETag`s of which none may match",
+        )
+        .fails(&[Code::ConditionFailed, Code::MalformedIfMatch])
     }
 
-    /// `Idempotency-Key`.
+    /// Adds the `Idempotency-Key` header.
     pub(crate) fn named(self) -> Operation {
-        let said = "a name of this request, by which it is executed once, however often it is sent";
+        let said = "a unique key for this request, so that retries are executed only once";
         self.header("Idempotency-Key", said)
             .fails(&[Code::IdempotencyKeyReused])
     }
 
-    /// A stream that goes on after what `Last-Event-ID` names.
+    /// Adds the `Last-Event-ID` header, for resuming a stream.
     pub(crate) fn resumed(self) -> Operation {
-        self.header("Last-Event-ID", "the id of the last message that was read")
+        self.header("Last-Event-ID", "the id of the last message received")
     }
 
-    /// The type that reads the body.
+    /// Sets the type of the JSON request body.
     pub(crate) fn takes<T: JsonSchema>(mut self) -> Operation {
         self.takes = Takes::Json(SchemaGenerator::subschema_for::<T>);
         self.fails(OF_BODIES).fails(&[Code::MalformedJson])
     }
 
-    /// A body that does something.
+    /// Sets an example request body.
     pub(crate) fn example(mut self, example: Value) -> Operation {
         self.example = example;
         self
     }
 
-    /// Any body, with its media type.
+    /// Accepts a request body of any media type.
     pub(crate) fn takes_value(mut self) -> Operation {
         self.takes = Takes::Value;
         self.fails(OF_BODIES).fails(&[
@@ -209,12 +216,12 @@ impl Operation {
         ])
     }
 
-    /// An answer in JSON.
+    /// Adds a JSON response.
     pub(crate) fn gives(self, status: u16, schema: impl Into<Value>) -> Operation {
         self.answers_with(status, "application/json", schema)
     }
 
-    /// An answer of another media type. Of what comes in many pieces, such as lines, the schema is that of one.
+    /// Adds a response of the given media type. For a stream, the schema describes one message.
     pub(crate) fn answers_with(
         mut self,
         status: u16,
@@ -222,27 +229,27 @@ impl Operation {
         schema: impl Into<Value>,
     ) -> Operation {
         let answer = self.answers.entry(status.to_string()).or_insert_with(
-            || json!({ "description": if status < 300 { "done" } else { "not now" } }),
+            || json!({ "description": if status < 300 { "done" } else { "temporarily unavailable" } }),
         );
         answer["content"][media_type]["schema"] = schema.into();
         self
     }
 
-    /// Schemas that the answer only refers to, as one does that has itself inside.
+    /// Adds named schemas that the response only references, such as recursive ones.
     pub(crate) fn also(mut self, named: impl IntoIterator<Item = Value>) -> Operation {
         self.named.extend(named);
         self
     }
 
-    /// An answer without a body.
+    /// Adds a 204 response without a body.
     pub(crate) fn done(mut self) -> Operation {
         let done = json!({ "description": "done" });
         self.answers.insert("204".to_owned(), done);
         self
     }
 
-    /// An answer that goes on, as server-sent events and as lines of JSON, each one of these messages. All streams have the
-    /// last message in common, and a sign of life.
+    /// Adds a streaming response of these messages, as server-sent events and as NDJSON. The final message and the
+    /// keepalive are common to all streams.
     pub(crate) fn streams(self, messages: impl IntoIterator<Item = Value>) -> Operation {
         let mut messages: Vec<Value> = messages.into_iter().collect();
         messages.push(refer("End"));
@@ -259,19 +266,19 @@ impl Operation {
             .fails(&[Code::Compacted, Code::FutureRevision])
     }
 
-    /// What else can go wrong.
+    /// Adds error codes.
     pub(crate) fn fails(mut self, codes: &[Code]) -> Operation {
         self.codes.extend(codes);
         self
     }
 
-    /// It reads no parameters, and always answers.
+    /// Removes all error codes, for a route that reads no parameters and cannot fail.
     pub(crate) fn plain(mut self) -> Operation {
         self.codes.clear();
         self
     }
 
-    /// As the document has it.
+    /// Serializes the operation for the document.
     pub(super) fn write(self, tag: &str, generator: &mut SchemaGenerator) -> Value {
         let mut operation = json!({
             "operationId": self.id,
@@ -303,7 +310,7 @@ impl Operation {
     }
 }
 
-/// Whether a body must have a field: else it may be missing too.
+/// Whether the body has a required field. Otherwise the body itself is optional.
 fn has_required(schema: &Schema, definitions: &Map<String, Value>) -> bool {
     let named = schema.get("$ref").and_then(Value::as_str);
     let named = named.and_then(|path| definitions.get(path.rsplit('/').next()?));
@@ -323,7 +330,7 @@ fn any_value() -> Value {
     })
 }
 
-/// The answers, with a problem for each status that the codes have.
+/// Returns the responses, with a problem response added for each status of the error codes.
 fn responses(mut answers: BTreeMap<String, Value>, mut codes: Vec<Code>) -> Value {
     codes.sort_by_key(|code| code.name());
     codes.dedup();

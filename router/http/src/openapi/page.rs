@@ -1,4 +1,4 @@
-//! The page that shows the description, and sends requests as somebody fills them in.
+//! The documentation page, which renders the OpenAPI document and lets users send requests.
 
 use axum::extract::Path;
 use bytes::Bytes;
@@ -17,20 +17,20 @@ const FILES: [(&str, &str, &str); 2] = [
     ("docs.js", "text/javascript", include_str!("page/docs.js")),
 ];
 
-/// Nothing but what the node itself serves, and no script that stands in the page.
+/// The content security policy: same-origin resources only, and no inline scripts.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// `GET /v1/docs`.
+/// Handles `GET /v1/docs`.
 pub(crate) async fn page(headers: HeaderMap) -> Answer {
     answer(&headers, "text/html; charset=utf-8", PAGE)
 }
 
-/// `GET /v1/docs/{file}`.
+/// Handles `GET /v1/docs/{file}`.
 pub(crate) async fn file(Path(name): Path<String>, headers: HeaderMap) -> Answer {
     match FILES.iter().find(|(known, ..)| *known == name) {
         Some((_, media_type, text)) => answer(&headers, media_type, text),
-        None => Problem::new(Code::NotFound, "the page has no such file").into_response(),
+        None => Problem::new(Code::NotFound, "documentation file not found").into_response(),
     }
 }
 
@@ -42,7 +42,7 @@ fn answer(headers: &HeaderMap, media_type: &'static str, text: &'static str) -> 
         (CONTENT_SECURITY_POLICY, POLICY),
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (REFERRER_POLICY, "no-referrer"),
-        // Another release has another page.
+        // The page changes between releases, so clients must revalidate.
         (CACHE_CONTROL, "no-cache"),
     ];
     for (name, value) in more {
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_is_small_and_has_nothing_of_others() {
+    fn the_page_is_small_and_self_contained() {
         let texts = FILES.iter().map(|(.., text)| *text).chain([PAGE]);
         let texts: Vec<&str> = texts.collect();
         let bytes: usize = texts.iter().map(|text| text.len()).sum();

@@ -1,26 +1,26 @@
-//! Schemas of answers: those are written field by field, so no type has them.
+//! Builders for response schemas. Responses are written field by field, so there are no types to derive schemas from.
 
 use serde_json::{Map, Value, json};
 
 use super::words;
 
-/// Marks a schema that has a name of its own; the document has it once.
+/// Marks a named schema, which appears once in the document's components.
 pub(super) const NAMED: &str = "x-named";
 
-/// An object that is answered. Names stand in one string, with spaces between; one that ends in `?` may be missing.
+/// The schema of a response object. Methods take field names separated by spaces; a `?` suffix marks an optional field.
 #[derive(Clone, Default)]
 pub(crate) struct Fields {
     properties: Map<String, Value>,
     required: Vec<Value>,
 }
 
-/// An object without fields yet.
+/// Starts an object schema without fields.
 pub(crate) fn fields() -> Fields {
     Fields::default()
 }
 
 impl Fields {
-    /// Fields with a schema.
+    /// Adds fields with the given schema.
     pub(crate) fn has(mut self, names: &str, schema: impl Into<Value>) -> Fields {
         let schema: Value = schema.into();
         for name in names.split(' ') {
@@ -58,23 +58,23 @@ impl Fields {
         self.has(name, list(of))
     }
 
-    /// A key, as text or in base64.
+    /// Adds the fields of a key, as text or in base64.
     pub(crate) fn key(self) -> Fields {
         self.texts("key? key64?")
     }
 
-    /// A value with its media type.
+    /// Adds the fields of a value and its media type.
     pub(crate) fn value(self) -> Fields {
         self.has("value?", json!({}))
             .texts("value64? content_type?")
     }
 
-    /// The revisions of a record.
+    /// Adds the revision and version fields of a record.
     pub(crate) fn revisions(self) -> Fields {
         self.numbers("revision create_revision version")
     }
 
-    /// Under a name, by which others mean it too.
+    /// Names the schema so that other schemas can refer to it.
     pub(crate) fn named(self, name: &str) -> Value {
         let mut schema = Value::from(self);
         schema[NAMED] = name.into();
@@ -92,13 +92,13 @@ pub(crate) fn text() -> Value {
     json!({ "type": "string" })
 }
 
-/// One of some words, separated by spaces.
+/// Returns a string enum of the space-separated words.
 pub(crate) fn word(words: &str) -> Value {
     let words: Vec<&str> = words.split(' ').collect();
     json!({ "type": "string", "enum": words })
 }
 
-/// From 0 on.
+/// Returns the schema of a non-negative integer.
 pub(crate) fn number() -> Value {
     json!({ "type": "integer", "format": "int64", "minimum": 0 })
 }
@@ -111,7 +111,7 @@ pub(crate) fn decimal() -> Value {
     json!({ "type": "number", "format": "double" })
 }
 
-/// A number in a range.
+/// Returns the schema of an integer in a range.
 pub(crate) fn range(range: std::ops::RangeInclusive<usize>) -> Value {
     json!({ "type": "integer", "format": "int64", "minimum": range.start(), "maximum": range.end() })
 }
@@ -124,7 +124,7 @@ pub(crate) fn either(schemas: impl IntoIterator<Item = Value>) -> Value {
     json!({ "anyOf": schemas.into_iter().collect::<Vec<_>>() })
 }
 
-/// What may be `null`.
+/// Makes a schema nullable.
 pub(crate) fn or_null(schema: impl Into<Value>) -> Value {
     let mut schema = schema.into();
     match schema
@@ -140,12 +140,12 @@ pub(crate) fn or_null(schema: impl Into<Value>) -> Value {
     }
 }
 
-/// One that is [`named`](Fields::named) elsewhere.
+/// Returns a reference to a schema that is [`named`](Fields::named) elsewhere.
 pub(crate) fn refer(name: &str) -> Value {
     json!({ "$ref": format!("#/components/schemas/{name}") })
 }
 
-/// A message of a stream.
+/// Returns the schema of a stream message.
 pub(crate) fn message(event: &str, fields: Fields) -> Value {
     fields.has("event", json!({ "const": event })).into()
 }

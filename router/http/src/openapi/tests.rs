@@ -14,10 +14,10 @@ fn each(value: &Value, look: &mut impl FnMut(&Map<String, Value>)) {
 }
 
 #[test]
-fn whatever_is_referred_to_is_there() {
+fn all_references_resolve_and_all_schemas_are_used() {
     let document = describe();
     let schemas = document["components"]["schemas"].as_object();
-    let schemas = schemas.expect("there are schemas");
+    let schemas = schemas.expect("the document has schemas");
     let mut used = BTreeSet::new();
     each(&document, &mut |fields| {
         if let Some(Value::String(path)) = fields.get("$ref") {
@@ -32,14 +32,18 @@ fn whatever_is_referred_to_is_there() {
 }
 
 #[test]
-fn operations_have_names_of_their_own_and_parameters_are_explained() {
+fn operations_are_unique_and_parameters_are_described() {
     let mut ids = BTreeSet::new();
     let mut paths = BTreeSet::new();
     for (tag, operations) in operations() {
         for operation in operations {
-            assert!(ids.insert(operation.id), "{} is there twice", operation.id);
+            assert!(
+                ids.insert(operation.id),
+                "duplicate operation id {}",
+                operation.id
+            );
             let place = (operation.method, operation.path);
-            assert!(paths.insert(place), "{place:?} is there twice");
+            assert!(paths.insert(place), "duplicate operation {place:?}");
             let mut generator = SchemaGenerator::default();
             let written = operation.write(tag, &mut generator);
             for param in written["parameters"].as_array().expect("a list") {
@@ -51,9 +55,9 @@ fn operations_have_names_of_their_own_and_parameters_are_explained() {
     }
 }
 
-/// Two schemas of one name would be one in the document.
+/// Two schemas with the same name would overwrite each other in the document.
 #[test]
-fn a_name_means_one_schema() {
+fn schema_names_are_unique() {
     let mut named: BTreeMap<String, Value> = BTreeMap::new();
     let mut generator = SchemaGenerator::default();
     for (tag, operations) in operations() {
@@ -78,7 +82,7 @@ fn a_name_means_one_schema() {
 }
 
 #[test]
-fn paths_are_known() {
+fn only_described_paths_match() {
     for (path, known) in [
         ("/v1/locks", true),
         ("/v1/locks/", true),

@@ -1,11 +1,11 @@
-//! What is said of parameters and fields, which have the same names and meanings in many routes.
+//! Shared descriptions of parameters and fields that have the same meaning in many routes.
 
 use serde_json::{Value, json};
 
 use super::schema::{number, range, text, word};
 use crate::lease;
 
-/// A parameter: its schema, and what it does. One that means something else in one route says so there.
+/// Returns a parameter's schema and description. A route can override both.
 pub(super) fn param(name: &str) -> Option<(Value, &'static str)> {
     let found = PARAMS.iter().find(|(known, ..)| *known == name);
     found.map(|(_, schema, said)| (schema(), *said))
@@ -17,103 +17,107 @@ const PARAMS: &[(&str, Schema, &str)] = &[
     (
         "after",
         text,
-        "begins after this one, the last of the page before",
+        "start after this item, the last one of the previous page",
     ),
-    ("author", text, "who publishes"),
-    ("before", from_one, "versions before this one"),
-    ("below", from_one, "the `below` of the page before"),
-    ("by", text, "what is counted"),
-    ("changed", flag, "no puts that leave the value as it was"),
-    ("comment", text, "why it is published"),
+    ("author", text, "the author of the publication"),
+    ("before", from_one, "only versions before this one"),
+    ("below", from_one, "the `below` value of the previous page"),
+    ("by", text, "the dimension to aggregate by"),
+    ("changed", flag, "skip puts that do not change the value"),
+    ("comment", text, "the reason for the publication"),
     (
         "consistency",
         consistency,
-        "`global`: the result is at least as new as anything that any client has been told",
+        "with `global`, the result is at least as new as anything that any client has observed",
     ),
-    ("cursor", text, "the `cursor` of the page before"),
-    ("dead", flag, "the node is lost for good"),
+    ("cursor", text, "the `cursor` value of the previous page"),
+    ("dead", flag, "the node is permanently lost"),
     (
         "delimiter",
         not_empty,
-        "keys that have it after the prefix are folded into `prefixes`",
+        "keys that contain this delimiter after the prefix are grouped into `prefixes`",
     ),
     (
         "depth",
         || range(1..=4096),
-        "keys with at most so many segments after the prefix",
+        "only keys with at most this many segments after the prefix",
     ),
-    (
-        "diff",
-        text,
-        "two versions, as in `2..5`: what differs between them",
-    ),
+    ("diff", text, "two versions to compare, as in `2..5`"),
     (
         "effective",
         text,
-        "prefixes with commas between: their values over each other, the last on top",
+        "comma-separated prefixes whose values are merged, with later ones taking precedence",
     ),
-    ("end", text, "the end of the range, which isn't part of it"),
-    ("from", from_one, "begins with the changes of this revision"),
+    ("end", text, "the exclusive end of the range"),
+    ("from", from_one, "start with the changes at this revision"),
     ("from64", text, "the first key, as base64"),
-    ("glob", text, "keys that match, such as `/app/*/port`"),
-    ("group", number, "of this group only"),
-    ("healthy", flag, "without critical ones"),
-    ("history", asked, "the versions, newest first"),
+    (
+        "glob",
+        text,
+        "only keys that match this pattern, such as `/app/*/port`",
+    ),
+    ("group", number, "only this group"),
+    ("healthy", flag, "exclude critical instances"),
+    ("history", asked, "list the versions, newest first"),
     (
         "if_version",
         number,
-        "only if this is the newest version; 0: if there is none",
+        "succeed only if this is the latest version; 0 requires that there is none",
     ),
     (
         "initial",
         flag,
-        "first the keys as they are, then what follows",
+        "send the current keys first, then the changes",
     ),
-    ("joined", from_one, "only the member that joined then"),
+    (
+        "joined",
+        from_one,
+        "only the member with this `joined` value",
+    ),
     ("key", text, "a key"),
     ("key64", text, "a key in base64"),
-    ("keys", flag, "with its keys"),
-    ("keys_only", flag, "without values"),
-    ("lease", lease::schema, "the lease that the key ends with"),
-    ("limit", from_one, "how many at most"),
-    ("only", || word("put delete"), "changes of one kind"),
+    ("keys", flag, "include the attached keys"),
+    ("keys_only", flag, "omit values"),
+    ("lease", lease::schema, "the lease to attach the key to"),
+    ("limit", from_one, "the maximum number of results"),
+    ("only", || word("put delete"), "only changes of this type"),
     (
         "order",
         || word("revision group"),
-        "`group`: each group in its own order, without waiting for slower ones",
+        "with `group`, changes are ordered per group and do not wait for slower groups",
     ),
-    ("policy", asked, "the versions that a namespace keeps"),
-    ("prefix", text, "what the keys begin with"),
-    ("prefix64", text, "the same in base64"),
-    ("previous", flag, "with what was there before each change"),
+    (
+        "policy",
+        asked,
+        "the version retention policy of the namespace",
+    ),
+    ("prefix", text, "the key prefix"),
+    ("prefix64", text, "the key prefix in base64"),
+    (
+        "previous",
+        flag,
+        "include the previous record with each change",
+    ),
     (
         "progress",
         || range(1..=3600),
-        "so many seconds after the last word a message says how far the watch has got",
+        "the interval of progress notifications, in seconds",
     ),
-    ("revision", from_one, "as it was at this revision"),
-    (
-        "rollback",
-        from_one,
-        "the version whose value is published again",
-    ),
+    ("revision", from_one, "read at this revision"),
+    ("rollback", from_one, "the version whose value to republish"),
     ("start", text, "the first key of the range"),
-    ("tag", text, "those that have this tag"),
+    ("tag", text, "only instances with this tag"),
     (
         "timeout",
         || json!({ "type": "number", "exclusiveMinimum": 0, "maximum": 60 }),
-        "seconds that the request may take, 5 by default",
+        "the request timeout in seconds, 5 by default",
     ),
-    (
-        "undo",
-        flag,
-        "takes that back, as long as the group isn't gone",
-    ),
-    ("version", from_one, "as this version had it"),
+    ("undo", flag, "cancel a removal that is still in progress"),
+    ("version", from_one, "read this version"),
     (
         "watch",
         asked,
-        "a stream: what there is, then each publication",
+        "stream the current state, then each publication",
     ),
 ];
 
@@ -125,7 +129,7 @@ fn flag() -> Value {
     json!({ "type": "boolean" })
 }
 
-/// A word that counts by being there.
+/// Returns the schema of a parameter whose presence alone enables it.
 fn asked() -> Value {
     json!({ "type": "boolean", "enum": [true] })
 }
@@ -138,7 +142,7 @@ fn consistency() -> Value {
     word("default global")
 }
 
-/// The part of a path that stands for something: its schema, what it is, and one.
+/// Returns the schema, description and an example of a path parameter.
 pub(super) fn segment(name: &str) -> (Value, &'static str, Value) {
     match name {
         "key" => (
@@ -148,11 +152,15 @@ pub(super) fn segment(name: &str) -> (Value, &'static str, Value) {
         ),
         "path" => (
             json!({ "type": "string", "minLength": 1, "maxLength": 1024 }),
-            "`namespace/segment/…`; with a `/` at the end all that is below it",
+            "`namespace/segment/…`; a trailing `/` selects everything under the path",
             json!("app/limit"),
         ),
-        "lease" => (lease::schema(), "up to 16 hexadecimal digits", json!("7")),
-        "node" | "group" | "vnode" => (number(), "its number", json!(1)),
+        "lease" => (
+            lease::schema(),
+            "the lease id, up to 16 hexadecimal digits",
+            json!("7"),
+        ),
+        "node" | "group" | "vnode" => (number(), "the numeric id", json!(1)),
         _ => (
             json!({
                 "type": "string",
@@ -166,41 +174,41 @@ pub(super) fn segment(name: &str) -> (Value, &'static str, Value) {
     }
 }
 
-/// What a field of an answer means, where its name doesn't say it.
+/// Returns the description of a response field whose name is not self-explanatory.
 pub(super) fn field(name: &str) -> Option<&'static str> {
     Some(match name {
-        "acked" => "the first offset that isn't acknowledged",
-        "arc_share" => "its part of the ring, 1 is all",
-        "behind" => "entries of the leader's log that it lacks",
-        "below" => "there are more: the parameter `below` of the next page",
-        "change" => "the number of a change that goes on",
-        "compact_revision" => "the first revision that a watch may begin at",
+        "acked" => "the first unacknowledged offset",
+        "arc_share" => "the share of the ring, from 0 to 1",
+        "behind" => "the number of log entries by which the replica lags the leader",
+        "below" => "if there are more results, the `below` parameter for the next page",
+        "change" => "the id of a change in progress",
+        "compact_revision" => "the oldest revision at which a watch can start",
         "content_type" => "the media type of the value",
         "create_revision" => "the revision at which the key was created",
-        "cursor" => "there are more: the parameter `cursor` of the next page",
-        "found_revision" => "the revision of the key, 0 if there is none",
-        "joined" => "a number that no other member ever had",
-        "key64" => "the key in base64, if it isn't UTF-8",
-        "lag" => "messages that aren't acknowledged",
+        "cursor" => "if there are more results, the `cursor` parameter for the next page",
+        "found_revision" => "the current revision of the key, or 0 if it does not exist",
+        "joined" => "a number that uniquely identifies this membership",
+        "key64" => "the key in base64, if it is not UTF-8",
+        "lag" => "the number of unacknowledged messages",
         "level" => "the format level of the cluster",
-        "more" => "there are more than these",
-        "next" => "the offset that the next message gets",
-        "note" => "why it is as it is",
-        "rest" => "seconds until it ends without a keepalive",
-        "outcome" => "of a write: `unknown` if it may have happened",
-        "resume" => "a watch from this revision on misses nothing",
+        "more" => "whether there are more results",
+        "next" => "the offset of the next message",
+        "note" => "an explanation of the status",
+        "rest" => "the remaining TTL in seconds",
+        "outcome" => "the outcome of a write: `unknown` if it may have been applied",
+        "resume" => "the revision from which to resume the watch without missing events",
         "retryable" => "whether the same request may succeed later",
         "revision" => "the revision of the last change",
-        "stopped" => "why the replica has stopped",
-        "succeeded" => "the compares held",
-        "time_ms" => "milliseconds since 1970",
-        "times" => "how often they have been given to somebody",
-        "token" => "a fencing token: later holders have higher ones",
-        "ttl" => "seconds that it lives without a keepalive",
-        "value" => "as itself if it is JSON, else as a string",
-        "value64" => "the value in base64, if it can't be shown as `value`",
-        "version" => "a number that rises with each change",
-        "waits_for" => "why nothing begins yet",
+        "stopped" => "the reason that the replica stopped",
+        "succeeded" => "whether the compares succeeded",
+        "time_ms" => "Unix time in milliseconds",
+        "times" => "the number of delivery attempts",
+        "token" => "a fencing token, which increases with each new holder",
+        "ttl" => "the TTL in seconds",
+        "value" => "the value: embedded if it is JSON, otherwise a string",
+        "value64" => "the value in base64, if it cannot be represented in `value`",
+        "version" => "a number that increases with each change",
+        "waits_for" => "the reason that no move has started yet",
         _ => return None,
     })
 }

@@ -1,19 +1,19 @@
-//! Whatever an operator changes.
+//! Operator endpoints that modify the cluster.
 //!
 //! | route | |
 //! |---|---|
 //! | `POST /v1/cluster/upgrade` | raises the format level |
-//! | `POST /v1/groups/{g}/transfer-leader` | hands its lead to another node |
-//! | `POST /v1/groups/{g}/move-replica` | puts one of its replicas on another node |
-//! | `POST /v1/nodes/{n}/drain`, `/add` | takes all replicas off a node; lets it have some again |
-//! | `POST /v1/nodes/{n}/replace` | the same, and another one gets them |
-//! | `DELETE /v1/nodes/{n}?dead` | forgets a node |
-//! | `POST /v1/vnodes/move` | gives vnodes to another group |
-//! | `POST /v1/groups`, `DELETE /v1/groups/{g}?undo` | adds groups; takes all vnodes off one |
-//! | `POST /v1/rebalance/pause`, `/resume` | lets no vnodes move by themselves, or go on |
-//! | `POST /v1/rebalance/abort` | the same as a pause, and takes back what has begun to move |
+//! | `POST /v1/groups/{g}/transfer-leader` | transfers leadership to another node |
+//! | `POST /v1/groups/{g}/move-replica` | moves a replica to another node |
+//! | `POST /v1/nodes/{n}/drain`, `/add` | moves all replicas off a node; allows replicas on it again |
+//! | `POST /v1/nodes/{n}/replace` | moves all replicas of a node to a given node |
+//! | `DELETE /v1/nodes/{n}?dead` | removes a node |
+//! | `POST /v1/vnodes/move` | moves vnodes to another group |
+//! | `POST /v1/groups`, `DELETE /v1/groups/{g}?undo` | adds groups; moves all vnodes off a group |
+//! | `POST /v1/rebalance/pause`, `/resume` | pauses or resumes automatic rebalancing |
+//! | `POST /v1/rebalance/abort` | pauses rebalancing and rolls back moves in progress |
 //! | `PUT`, `DELETE /v1/routes` | see `routes` |
-//! | `POST /v1/rebalance/apply` | lets vnodes move as a plan has it, or as one that is made now |
+//! | `POST /v1/rebalance/apply` | applies a given plan, or a newly computed one |
 
 use caucus_access::{Asks, Frontend};
 use caucus_accounts::Duty;
@@ -42,9 +42,9 @@ use crate::reply::{self, Answer};
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "ReplicaMove")]
 struct Move {
-    /// The node that has a replica; without it the group gets one more.
+    /// The node that loses a replica. If omitted, the group gains a replica.
     from: Option<u32>,
-    /// The node that gets it; without it the group has one less.
+    /// The node that gains a replica. If omitted, the group loses a replica.
     to: Option<u32>,
 }
 
@@ -53,10 +53,10 @@ impl Move {
         match (self.from, self.to) {
             (None, None) => Err(Problem::new(
                 Code::InvalidRequest,
-                "name the node that loses a replica, `from`, the one that gets it, `to`, or both",
+                "specify `from` (the node that loses a replica), `to` (the node that gains one), or both",
             )),
             (Some(0), _) | (_, Some(0)) => {
-                Err(Problem::new(Code::InvalidRequest, "nodes begin at 1"))
+                Err(Problem::new(Code::InvalidRequest, "node ids start at 1"))
             }
             (from, to) => Ok(Operation::MoveReplica(MoveReplica {
                 group,
@@ -71,7 +71,7 @@ impl Move {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "NodeReplace")]
 struct Replace {
-    /// The node that takes the other one's place.
+    /// The replacement node.
     with: u32,
 }
 
@@ -80,11 +80,11 @@ struct Replace {
 #[schemars(rename = "VnodesMove")]
 struct Vnodes {
     vnodes: Vec<u32>,
-    /// The group that gets them.
+    /// The destination group.
     to: u32,
 }
 
-/// As `GET /v1/rebalance/plan` gives it; what else stands there is for people.
+/// A plan as returned by `GET /v1/rebalance/plan`. Its other fields are informational and ignored.
 #[derive(Default, serde::Deserialize, schemars::JsonSchema)]
 #[schemars(rename = "PlanToApply")]
 struct Planned {
@@ -114,7 +114,7 @@ impl Planned {
         match self.epoch == 0 && !moves.is_empty() {
             true => Err(Problem::new(
                 Code::InvalidRequest,
-                "a plan with steps has the `epoch` that it was made for",
+                "a plan with steps must include the `epoch` that it was made for",
             )),
             false => Ok(Plan {
                 epoch: self.epoch,
@@ -128,14 +128,14 @@ impl Planned {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "GroupsAdd")]
 struct Groups {
-    /// Without it, one.
+    /// The number of groups to add. Defaults to 1.
     count: Option<u32>,
 }
 
 const NODE_PARAMS: &[&str] = &["timeout", "dead"];
 const GROUP_PARAMS: &[&str] = &["timeout", "undo"];
 
-/// All refusals that an operation may meet: the placement leader names them.
+/// The error codes with which the placement leader may reject an operation.
 const REFUSALS: &[Code] = &[
     Code::MixedVersions,
     Code::NodeNotFound,
@@ -156,7 +156,7 @@ const REFUSALS: &[Code] = &[
     Code::BadTarget,
 ];
 
-/// A step of a plan, as [`ring::steps`] writes it.
+/// Returns the schema of a plan step, as [`ring::steps`] writes it.
 pub(super) fn step() -> serde_json::Value {
     let step = fields().numbers("from to").has("arc_share", decimal());
     step.has("vnodes", list(number())).named("Step")
@@ -172,13 +172,17 @@ pub(super) fn operations() -> Vec<openapi::Operation> {
     let applied = fields().numbers("level epoch").list("steps", step());
     let applied = applied.named("Applied");
     let operations = operations.chain([
-        openapi::post("apply_plan", apply, "Lets vnodes move as a plan has it")
+        openapi::post("apply_plan", apply, "Applies a rebalancing plan")
             .takes::<Planned>()
             .gives(200, applied.clone())
             .gives(202, applied),
-        openapi::post("transfer_leader", transfer, "Hands a lead to another node")
-            .takes::<lead::Transfer>()
-            .gives(200, fields().numbers("group leader")),
+        openapi::post(
+            "transfer_leader",
+            transfer,
+            "Transfers a group's leadership to another node",
+        )
+        .takes::<lead::Transfer>()
+        .gives(200, fields().numbers("group leader")),
     ]);
     operations
         .map(|it| it.query(TIMEOUT).fails(REFUSALS))
@@ -190,10 +194,15 @@ fn of_nodes() -> [openapi::Operation; 4] {
     let (drain, add) = ("/v1/nodes/{node}/drain", "/v1/nodes/{node}/add");
     let replace = "/v1/nodes/{node}/replace";
     [
-        openapi::post("drain_node", drain, "Takes all replicas off a node"),
-        openapi::post("add_node", add, "Lets a node have replicas again"),
-        openapi::post("replace_node", replace, "Another node gets what it has").takes::<Replace>(),
-        openapi::delete("remove_node", NODE, "Forgets a node").query(NODE_PARAMS),
+        openapi::post("drain_node", drain, "Moves all replicas off a node"),
+        openapi::post("add_node", add, "Allows replicas on a drained node again"),
+        openapi::post(
+            "replace_node",
+            replace,
+            "Moves all replicas of a node to a replacement node",
+        )
+        .takes::<Replace>(),
+        openapi::delete("remove_node", NODE, "Removes a node from the cluster").query(NODE_PARAMS),
     ]
 }
 
@@ -202,9 +211,14 @@ fn of_groups() -> [openapi::Operation; 4] {
     let (replica, vnodes) = ("/v1/groups/{group}/move-replica", "/v1/vnodes/move");
     [
         openapi::post("add_groups", "/v1/groups", "Adds groups").takes::<Groups>(),
-        openapi::delete("remove_group", GROUP, "Others get all that it has").query(GROUP_PARAMS),
-        openapi::post("move_replica", replica, "Puts a replica on another node").takes::<Move>(),
-        openapi::post("move_vnodes", vnodes, "Gives vnodes to another group").takes::<Vnodes>(),
+        openapi::delete(
+            "remove_group",
+            GROUP,
+            "Removes a group after moving its vnodes to other groups",
+        )
+        .query(GROUP_PARAMS),
+        openapi::post("move_replica", replica, "Moves a replica to another node").takes::<Move>(),
+        openapi::post("move_vnodes", vnodes, "Moves vnodes to another group").takes::<Vnodes>(),
     ]
 }
 
@@ -212,14 +226,22 @@ fn of_rebalancing() -> [openapi::Operation; 4] {
     let (upgrade, pause) = ("/v1/cluster/upgrade", "/v1/rebalance/pause");
     let (resume, abort) = ("/v1/rebalance/resume", "/v1/rebalance/abort");
     [
-        openapi::post("upgrade", upgrade, "Uses what is new in a release"),
-        openapi::post("pause", pause, "Lets nothing move by itself"),
-        openapi::post("resume", resume, "Lets it move again"),
-        openapi::post("abort", abort, "Pauses, and takes back what has begun"),
+        openapi::post(
+            "upgrade",
+            upgrade,
+            "Raises the format level to enable a release's new features",
+        ),
+        openapi::post("pause", pause, "Pauses automatic rebalancing"),
+        openapi::post("resume", resume, "Resumes automatic rebalancing"),
+        openapi::post(
+            "abort",
+            abort,
+            "Pauses rebalancing and rolls back moves in progress",
+        ),
     ]
 }
 
-/// The method of a change, and all that the route has.
+/// Returns the route's mutating method, and all methods that it allows.
 fn methods(words: &[&str]) -> Option<(Method, &'static str)> {
     Some(match words {
         ["groups"] => (Method::POST, "GET, POST"),
@@ -233,14 +255,14 @@ fn methods(words: &[&str]) -> Option<(Method, &'static str)> {
     })
 }
 
-/// Whether a request is for one of these: it reads nothing, or asks to read what can only be done.
+/// Whether this module handles the request: it is not a read, or it is a read of a `POST`-only route.
 pub(crate) fn is_asked_for(parts: &Parts) -> bool {
     let words: Vec<&str> = parts.uri.path().split('/').skip(2).collect();
     let is_read = [Method::GET, Method::HEAD].contains(&parts.method);
     !is_read || matches!(methods(&words), Some((_, "POST")))
 }
 
-/// Answers when it is done, or has begun.
+/// Responds when the operation has completed (200) or started (202).
 pub(crate) async fn handle(
     router: &Frontend,
     parts: &Parts,
@@ -287,7 +309,7 @@ async fn operation(
     let node = |named: &str, change, heir| {
         let number = named.parse().ok();
         let known = number.filter(|number| map.nodes().iter().any(|node| node.id.0 == *number));
-        // One that was removed is none any more, and that is what was wanted.
+        // Removal is idempotent, so it accepts a node that is no longer in the map.
         let node = match change {
             Change::Remove => number,
             _ => known,
@@ -329,7 +351,7 @@ async fn operation(
         }
         ["groups", named] => {
             let undo = params.flag("undo")?;
-            // One that is gone is none any more, and that is what was wanted.
+            // Removal is idempotent, so it accepts a group that is already gone.
             let gone = named.parse().ok();
             let gone = gone.filter(|group| !undo && map.is_gone(GroupId(*group)));
             let group = gone.map_or_else(|| number_of(map, named), Ok)?;
@@ -359,7 +381,7 @@ fn described(operated: Result<Operated, PlacementError>) -> Result<Answer, Probl
     }))
 }
 
-/// The plan that is being carried out from now on.
+/// Builds the response for an accepted plan.
 fn taken(map: &ClusterMap, operated: &Operated) -> Result<Answer, Problem> {
     let status = match operated.planned.is_empty() {
         true => StatusCode::OK,
@@ -370,12 +392,12 @@ fn taken(map: &ClusterMap, operated: &Operated) -> Result<Answer, Problem> {
     Ok(reply::json(status, body.to_string().into_bytes()))
 }
 
-/// What was not refused.
+/// Converts a failed or rejected operation into a problem.
 pub(super) fn done(operated: Result<Operated, PlacementError>) -> Result<Operated, Problem> {
     let operated = operated.map_err(|error| match error {
         PlacementError::Invalid(_) => Problem::new(
             Code::MixedVersions,
-            "the leader of the placement group has an older release, which doesn't know this",
+            "the placement leader runs an older release that does not support this operation",
         ),
         PlacementError::Refused(why) => Problem::new(Code::BadTarget, why),
         error => Problem::new(Code::Unavailable, error.to_string()),
@@ -386,7 +408,7 @@ pub(super) fn done(operated: Result<Operated, PlacementError>) -> Result<Operate
     Ok(operated)
 }
 
-/// Words that a newer release may say mean no more here than that it was refused.
+/// Maps a rejection to its code. An unknown one, as from a newer release, becomes `BadTarget`.
 fn code(refusal: &str) -> Code {
     let mut known = REFUSALS.iter().copied();
     let found = known.find(|code| code.name() == refusal);

@@ -1,4 +1,4 @@
-//! The operations, as the API's description has them.
+//! The OpenAPI description of the operator endpoints.
 
 use serde_json::{Value, json};
 
@@ -22,17 +22,21 @@ fn views() -> Vec<Operation> {
         get(
             "get_cluster",
             "/v1/cluster",
-            "Everything, and what is wrong with it",
+            "Returns the cluster's state and health problems",
         )
         .gives(200, cluster()),
-        get("list_nodes", "/v1/nodes", "All nodes").gives(200, list(of_node().named("Node"))),
-        get("get_node", "/v1/nodes/{node}", "A node with its replicas")
-            .gives(200, node_with_groups())
-            .fails(node),
+        get("list_nodes", "/v1/nodes", "Lists nodes").gives(200, list(of_node().named("Node"))),
+        get(
+            "get_node",
+            "/v1/nodes/{node}",
+            "Returns a node with its replicas",
+        )
+        .gives(200, node_with_groups())
+        .fails(node),
         get(
             "get_safe_to_stop",
             "/v1/nodes/{node}/safe-to-stop",
-            "Whether every group keeps a quorum without a node",
+            "Checks whether every group keeps a quorum without a node",
         )
         .gives(
             200,
@@ -43,34 +47,46 @@ fn views() -> Vec<Operation> {
                 .named("SafeToStop"),
         )
         .fails(node),
-        get("list_groups", "/v1/groups", "All data groups").gives(200, list(of_group())),
+        get("list_groups", "/v1/groups", "Lists data groups").gives(200, list(of_group())),
         get(
             "get_group",
             "/v1/groups/{group}",
-            "A group; 0 is the placement group",
+            "Returns a group; 0 is the placement group",
         )
         .gives(200, of_group())
         .fails(group),
-        get("list_vnodes", "/v1/vnodes", "The parts of the ring")
+        get("list_vnodes", "/v1/vnodes", "Lists vnodes")
             .query(VNODES_PARAMS)
             .gives(200, list(of_vnode()))
             .fails(group),
-        get("get_vnode", "/v1/vnodes/{vnode}", "A part of the ring")
+        get("get_vnode", "/v1/vnodes/{vnode}", "Returns a vnode")
             .gives(200, of_vnode())
             .fails(&[Code::VnodeNotFound]),
         get(
             "get_ring",
             "/v1/ring",
-            "The shares of the groups, or the home of a key",
+            "Returns each group's share of the ring, or the location of a key",
         )
         .query(RING_PARAMS)
         .gives(200, either([ring(), home()]))
         .fails(&[Code::KeyEmpty, Code::KeyTooLong]),
-        get("get_top", "/v1/top", "What is asked for most")
-            .query(top::PARAMS)
-            .param("by", word("group vnode directory key"), "what is counted")
-            .param("limit", range(1..=top::ROWS_MAX), "rows, 20 by default")
-            .gives(200, list(row())),
+        get(
+            "get_top",
+            "/v1/top",
+            "Lists the busiest groups, vnodes, directories or keys",
+        )
+        .query(top::PARAMS)
+        .param(
+            "by",
+            word("group vnode directory key"),
+            "the dimension to aggregate by",
+        )
+        .param(
+            "limit",
+            range(1..=top::ROWS_MAX),
+            "the maximum number of rows, 20 by default",
+        )
+        .gives(200, list(row())),
     ]
 }
 
@@ -166,7 +182,7 @@ fn home() -> Value {
         .named("Home")
 }
 
-/// With what is counted, each has other fields.
+/// Returns the schema of a `/v1/top` row, whose fields depend on `by`.
 fn row() -> Value {
     fields()
         .key()
@@ -201,16 +217,16 @@ fn of_rebalancing() -> Vec<Operation> {
         get(
             "get_rebalance",
             "/v1/rebalance",
-            "Keys that go to other groups",
+            "Returns the vnode moves in progress",
         )
         .gives(200, rebalance.named("Rebalance")),
-        get("get_plan", plan, "What is going to move")
+        get("get_plan", plan, "Returns the planned moves")
             .gives(200, planned.named("RebalancePlan"))
             .fails(codes),
         get(
             "explain_rebalance",
             explain,
-            "What isn't as it is meant to be, and why",
+            "Explains deviations from the desired placement",
         )
         .gives(200, list(held.named("Held")))
         .fails(codes),

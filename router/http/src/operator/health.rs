@@ -18,10 +18,11 @@ use crate::reply::Answer;
 
 /// The interval at which `safe-to-stop` checks for new reports.
 const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Every node has reported or counts as silent by then, unless the placement leader keeps changing.
+/// The maximum wait for reports. By then every node has reported or counts as silent, unless the placement leader keeps
+/// changing.
 const REPORT_WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// The fields `status` and `problems` of `GET /v1/cluster`.
+/// Returns the `status` and `problems` fields of `GET /v1/cluster`.
 pub(super) fn status_and_problems(seen: &Seen) -> (&'static str, Value) {
     let problems = seen.view().problems();
     let describe = |found: &Problem| {
@@ -36,8 +37,8 @@ pub(super) fn status_and_problems(seen: &Seen) -> (&'static str, Value) {
     (Status::of(&problems).name(), described)
 }
 
-/// `GET /v1/nodes/{n}/safe-to-stop`. Only reports that arrive after the request count, so a node that was killed just before
-/// it is never taken for a live voter.
+/// Handles `GET /v1/nodes/{n}/safe-to-stop`. Only reports that arrive after the request count, so a node that was just
+/// killed is never mistaken for a live voter.
 pub(crate) async fn safe_to_stop(
     State(cold): State<Cold>,
     Path(node): Path<String>,

@@ -1,4 +1,4 @@
-//! The home of a key.
+//! Locates a key in the cluster.
 
 use bytes::Bytes;
 use caucus_access::Frontend;
@@ -11,19 +11,19 @@ use crate::key;
 use crate::params::Params;
 use crate::problem::{Code, Problem};
 
-/// The key that a parameter names, or another one in base64.
+/// Returns the key from either the text parameter or the base64 parameter.
 pub(crate) fn named(params: &Params<'_>, text: &str, base64: &str) -> Result<Bytes, Problem> {
     match (params.get(text), params.get(base64)) {
         (Some(key), None) => key::checked(Bytes::copy_from_slice(key)),
         (None, Some(encoded)) => key::from_base64(encoded),
         (Some(_), Some(_)) | (None, None) => {
-            let why = format!("give one of `{text}` and `{base64}`");
+            let why = format!("specify exactly one of `{text}` and `{base64}`");
             Err(Problem::new(Code::KeyEmpty, why))
         }
     }
 }
 
-/// The vnode, the group and its replicas, of the key that the parameters name.
+/// Describes the vnode, group and replicas of the key in the parameters.
 pub(super) fn describe(router: &Frontend, params: &Params<'_>) -> Result<Value, Problem> {
     let key = named(params, "key", "key64")?;
     let map = router.map().ok_or_else(no_map)?;

@@ -1,4 +1,4 @@
-//! Handing the lead of a group to another node: `POST /v1/groups/{g}/transfer-leader` with `{"to": N}` or without a body.
+//! Leadership transfer: `POST /v1/groups/{g}/transfer-leader`, with `{"to": N}` or without a body.
 
 use caucus_access::Frontend;
 use caucus_api::placement::TransferPlacement;
@@ -20,11 +20,11 @@ use crate::reply::{self, Answer};
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "LeadTransfer")]
 pub(super) struct Transfer {
-    /// The node; without it the best one.
+    /// The target node. If omitted, the best candidate is chosen.
     to: Option<u32>,
 }
 
-/// Answers when another node leads, or the wanted one already did.
+/// Responds once leadership has moved, or immediately if the target is already the leader.
 pub(super) async fn transfer(
     router: &Frontend,
     group: u32,
@@ -38,7 +38,7 @@ pub(super) async fn transfer(
     };
     let to = asked.to.unwrap_or(0);
     if asked.to == Some(0) {
-        return Err(Problem::new(Code::InvalidRequest, "nodes begin at 1"));
+        return Err(Problem::new(Code::InvalidRequest, "node ids start at 1"));
     }
     if group == GroupId::PLACEMENT.0 {
         let asked = Operation::TransferLead(TransferPlacement { to });
@@ -49,10 +49,10 @@ pub(super) async fn transfer(
     let answered = router.ask_group(group, &request, deadline).await;
     match answered.map(|reply| reply.body) {
         Ok(Some(ReplyBody::LeadTransfer(told))) => described(group, to, told),
-        // It doesn't know the question.
+        // The leader does not recognize the request type.
         Ok(_) | Err(Failure::Invalid(_)) => Err(Problem::new(
             Code::Unavailable,
-            "the leading node has an older release, which hands no lead over",
+            "the leader runs an older release that does not support leadership transfer",
         )),
         Err(failure) => Err(Problem::new(Code::Unavailable, failure.to_string())),
     }
@@ -76,19 +76,19 @@ fn described(group: u32, to: u32, told: LeadTransfer) -> Result<Answer, Problem>
         ),
         Refusal::NoVoter => (
             Code::BadTarget,
-            format!("node {to} has no replica with a vote in group {group}"),
+            format!("node {to} has no voting replica in group {group}"),
         ),
         Refusal::UnderWay => (
             Code::InProgress,
-            format!("the lead of group {group} is being handed over"),
+            format!("a leadership transfer of group {group} is already in progress"),
         ),
         Refusal::Behind => (
             Code::ReplicaBehind,
-            format!("the replica of group {group} there lacks entries: try again when it has them"),
+            format!("the target replica of group {group} is lagging; retry when it has caught up"),
         ),
         Refusal::Untaken => (
             Code::Unavailable,
-            format!("nobody leads group {group} yet: an election is under way"),
+            format!("group {group} has no leader yet: an election is in progress"),
         ),
     };
     Err(Problem::new(code, detail))

@@ -1,19 +1,19 @@
-//! Views for operators. All of it is read from the cluster map, and from what nodes told the placement leader in the
-//! last second; what changes something is in `change`.
+//! Read-only operator endpoints. They use the cluster map and the reports that nodes sent to the placement leader
+//! within the last second. Mutating endpoints are in `change`.
 //!
 //! | route | |
 //! |---|---|
-//! | `GET /v1/cluster` | everything, and what is wrong with it |
-//! | `GET /v1/nodes`, `/v1/nodes/{n}` | nodes; one with its replicas |
+//! | `GET /v1/cluster` | the cluster's state and health problems |
+//! | `GET /v1/nodes`, `/v1/nodes/{n}` | all nodes; one node with its replicas |
 //! | `GET /v1/nodes/{n}/safe-to-stop` | whether every group keeps a quorum without the node |
 //! | `GET /v1/groups`, `/v1/groups/{g}` | groups with their replicas; group 0 is the placement group |
-//! | `GET /v1/vnodes?group=`, `/v1/vnodes/{v}` | who owns which part of the ring |
-//! | `GET /v1/ring`, `?key=` | the ring's shares; where a key lives |
-//! | `GET /v1/routes` | which part of a key decides where it is |
-//! | `GET /v1/rebalance` | vnodes that are on their way between groups |
-//! | `GET /v1/rebalance/plan` | what is going to move by itself |
-//! | `GET /v1/rebalance/explain` | what isn't as it is meant to be, and why |
-//! | `GET /v1/top?by=&limit=` | what is asked for most |
+//! | `GET /v1/vnodes?group=`, `/v1/vnodes/{v}` | vnodes and their owners |
+//! | `GET /v1/ring`, `?key=` | each group's share of the ring; the location of a key |
+//! | `GET /v1/routes` | the routing rules |
+//! | `GET /v1/rebalance` | vnode moves in progress |
+//! | `GET /v1/rebalance/plan` | the moves that automatic rebalancing would make |
+//! | `GET /v1/rebalance/explain` | deviations from the desired placement, and their causes |
+//! | `GET /v1/top?by=&limit=` | hot spots |
 
 pub(super) mod change;
 mod described;
@@ -49,7 +49,7 @@ use super::reply::{self, Answer};
 const VNODES_PARAMS: &[&str] = &["group"];
 const RING_PARAMS: &[&str] = &["key", "key64"];
 
-/// `GET /v1/cluster`.
+/// Handles `GET /v1/cluster`.
 pub(super) async fn cluster(State(cold): State<Cold>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
@@ -71,7 +71,7 @@ pub(super) async fn cluster(State(cold): State<Cold>, uri: Uri) -> Answer {
     .await
 }
 
-/// `GET /v1/nodes`.
+/// Handles `GET /v1/nodes`.
 pub(super) async fn nodes(State(cold): State<Cold>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
@@ -80,7 +80,7 @@ pub(super) async fn nodes(State(cold): State<Cold>, uri: Uri) -> Answer {
     .await
 }
 
-/// `GET /v1/nodes/{n}`.
+/// Handles `GET /v1/nodes/{n}`.
 pub(super) async fn node(State(cold): State<Cold>, Path(node): Path<String>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
@@ -91,7 +91,7 @@ pub(super) async fn node(State(cold): State<Cold>, Path(node): Path<String>, uri
     .await
 }
 
-/// `GET /v1/groups`.
+/// Handles `GET /v1/groups`.
 pub(super) async fn groups(State(cold): State<Cold>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
@@ -100,7 +100,7 @@ pub(super) async fn groups(State(cold): State<Cold>, uri: Uri) -> Answer {
     .await
 }
 
-/// `GET /v1/groups/{g}`.
+/// Handles `GET /v1/groups/{g}`.
 pub(super) async fn group(State(cold): State<Cold>, Path(group): Path<String>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
@@ -111,7 +111,7 @@ pub(super) async fn group(State(cold): State<Cold>, Path(group): Path<String>, u
     .await
 }
 
-/// `GET /v1/vnodes?group=`.
+/// Handles `GET /v1/vnodes?group=`.
 pub(super) async fn vnodes(State(cold): State<Cold>, uri: Uri) -> Answer {
     answer(async {
         let params = Params::parse(uri.query(), VNODES_PARAMS)?;
@@ -128,7 +128,7 @@ pub(super) async fn vnodes(State(cold): State<Cold>, uri: Uri) -> Answer {
     .await
 }
 
-/// `GET /v1/vnodes/{v}`.
+/// Handles `GET /v1/vnodes/{v}`.
 pub(super) async fn vnode(State(cold): State<Cold>, Path(vnode): Path<String>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
@@ -145,7 +145,7 @@ pub(super) async fn vnode(State(cold): State<Cold>, Path(vnode): Path<String>, u
     .await
 }
 
-/// `GET /v1/ring?key=`.
+/// Handles `GET /v1/ring?key=`.
 pub(super) async fn ring(State(cold): State<Cold>, uri: Uri) -> Answer {
     answer(async {
         let params = Params::parse(uri.query(), RING_PARAMS)?;
@@ -160,7 +160,7 @@ pub(super) async fn ring(State(cold): State<Cold>, uri: Uri) -> Answer {
     .await
 }
 
-/// `GET /v1/rebalance`.
+/// Handles `GET /v1/rebalance`.
 pub(super) async fn rebalance(State(cold): State<Cold>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
@@ -170,7 +170,7 @@ pub(super) async fn rebalance(State(cold): State<Cold>, uri: Uri) -> Answer {
     .await
 }
 
-/// `GET /v1/rebalance/plan`.
+/// Handles `GET /v1/rebalance/plan`.
 pub(super) async fn plan(State(cold): State<Cold>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
@@ -184,7 +184,7 @@ pub(super) async fn plan(State(cold): State<Cold>, uri: Uri) -> Answer {
     .await
 }
 
-/// `GET /v1/rebalance/explain`.
+/// Handles `GET /v1/rebalance/explain`.
 pub(super) async fn explain(State(cold): State<Cold>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
@@ -204,14 +204,14 @@ async fn answer(described: impl Future<Output = Result<Value, Problem>>) -> Answ
     }
 }
 
-/// The group that a path or a parameter names.
+/// Resolves the data group that a path segment or parameter names.
 fn number_of(map: &ClusterMap, named: &str) -> Result<u32, Problem> {
     let known = |number: &u32| map.groups().iter().any(|group| group.id.0 == *number);
     let number = named.parse().ok().filter(known);
     number.ok_or_else(|| missing(Code::GroupNotFound, "group", named))
 }
 
-/// The same, or the placement group, which is group 0.
+/// Resolves a data group, or the placement group for `0`.
 fn any_group(map: &ClusterMap, named: &str) -> Result<u32, Problem> {
     match named {
         "0" => Ok(0),

@@ -1,4 +1,4 @@
-//! The ring: who has which part of it, and what moves.
+//! JSON views of ring ownership and vnode moves.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::top::rounded;
 
-/// The vnodes of each group, by their number, and their part of the circle.
+/// Each group's number of vnodes and share of the ring.
 pub(super) type Shares = HashMap<GroupId, (u32, f64)>;
 
 pub(super) fn shares(map: &ClusterMap) -> Shares {
@@ -21,12 +21,12 @@ pub(super) fn shares(map: &ClusterMap) -> Shares {
     shares
 }
 
-/// A vnode's part of the circle.
+/// Returns a vnode's share of the ring.
 fn arc(map: &ClusterMap, vnode: Vnode) -> f64 {
     map.ring().arc(vnode).unwrap_or(0) as f64 / 2f64.powi(64)
 }
 
-/// Vnodes with what is asked for in them, if that is known.
+/// Describes vnodes, with their load if it is known.
 pub(super) fn vnodes(
     map: &ClusterMap,
     load: Option<&Load>,
@@ -51,7 +51,7 @@ pub(super) fn vnodes(
     described.collect()
 }
 
-/// The ring by groups.
+/// Describes each group's share of the ring.
 pub(super) fn ring(map: &ClusterMap) -> Value {
     let shares = shares(map);
     let groups = map.groups().iter().map(|group| {
@@ -65,7 +65,7 @@ pub(super) fn ring(map: &ClusterMap) -> Value {
     })
 }
 
-/// What moves between groups, and what each of them has.
+/// Describes current and planned vnode moves, and each group's share.
 pub(super) fn rebalance(map: &ClusterMap) -> Value {
     let under_way = map.under_way();
     let moves = under_way.moves.iter().map(|(number, known)| {
@@ -94,7 +94,7 @@ pub(super) fn rebalance(map: &ClusterMap) -> Value {
     })
 }
 
-/// Steps of a plan, as they can be given back to be applied.
+/// Describes the steps of a plan, in the format that `POST /v1/rebalance/apply` accepts.
 pub(super) fn steps(map: &ClusterMap, planned: &[PlannedMove]) -> Value {
     let steps = planned.iter().map(|planned| {
         let arcs = known(map, planned).map(|vnode| arc(map, vnode));
@@ -114,7 +114,7 @@ fn known(map: &ClusterMap, planned: &PlannedMove) -> impl Iterator<Item = Vnode>
     vnodes.filter(|vnode| map.ring().arc(*vnode).is_some())
 }
 
-/// What is going to move between groups, and what each of them has when all is there.
+/// Describes the planned moves, and each group's share after they complete.
 pub(super) fn plan(map: &ClusterMap, forecast: &Operated) -> Value {
     let now = shares(map);
     let mut planned: BTreeMap<GroupId, f64> = BTreeMap::new();
@@ -151,7 +151,7 @@ pub(super) fn plan(map: &ClusterMap, forecast: &Operated) -> Value {
     })
 }
 
-/// What isn't as it is meant to be, and why.
+/// Describes deviations from the desired placement, with their causes and remedies.
 pub(super) fn explain(told: &Operated) -> Value {
     let held = told.held.iter().map(|held| {
         let remedy = Some(&held.remedy).filter(|remedy| !remedy.is_empty());

@@ -1,10 +1,10 @@
-//! Routing rules: which part of a key decides where it is.
+//! Routing rules, which select the part of a key that determines its group.
 //!
 //! | route | |
 //! |---|---|
-//! | `GET /v1/routes` | the rules |
-//! | `PUT /v1/routes?prefix=` | gives the keys under a prefix another rule |
-//! | `DELETE /v1/routes?prefix=` | takes it away |
+//! | `GET /v1/routes` | lists the rules |
+//! | `PUT /v1/routes?prefix=` | sets the rule for a prefix |
+//! | `DELETE /v1/routes?prefix=` | removes the rule for a prefix |
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ use crate::payload::Payload;
 use crate::problem::{Code, Problem};
 use crate::reply::{self, Answer};
 
-/// What the changes know.
+/// The query parameters of `PUT` and `DELETE`.
 const PARAMS: &[&str] = &["prefix", "prefix64", "if_version", "timeout"];
 
 pub(super) fn operations() -> [openapi::Operation; 3] {
@@ -53,8 +53,8 @@ pub(super) fn operations() -> [openapi::Operation; 3] {
         Code::BadTarget,
         Code::Unavailable,
     ];
-    let list = "Which part of a key decides where it is";
-    let set = "Gives keys under a prefix another rule";
+    let list = "Lists the routing rules";
+    let set = "Sets the routing rule for a prefix";
     [
         openapi::get("list_routes", ROUTES, list).gives(200, rules.clone()),
         openapi::put("set_route", ROUTES, set)
@@ -62,14 +62,18 @@ pub(super) fn operations() -> [openapi::Operation; 3] {
             .takes::<Wanted>()
             .gives(200, rules.clone())
             .fails(codes),
-        openapi::delete("remove_route", ROUTES, "Takes the rule of a prefix away")
-            .query(PARAMS)
-            .gives(200, rules)
-            .fails(codes),
+        openapi::delete(
+            "remove_route",
+            ROUTES,
+            "Removes the routing rule for a prefix",
+        )
+        .query(PARAMS)
+        .gives(200, rules)
+        .fails(codes),
     ]
 }
 
-/// A rule as it is asked for.
+/// The routing rule to set.
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "RouteSet")]
@@ -96,14 +100,14 @@ impl Wanted {
             (Word::Key, None) => Ok(Rule::WholeKey),
             (Word::Tag, None) => Ok(Rule::Tag),
             (Word::Segments, None) | (_, Some(_)) => {
-                let why = "`segments`, a number, belongs to the rule `segments`, and to no other";
+                let why = "the `segments` field is required for the rule `segments` and not allowed for other rules";
                 Err(Problem::new(Code::InvalidRequest, why))
             }
         }
     }
 }
 
-/// `GET /v1/routes`.
+/// Handles `GET /v1/routes`.
 pub(crate) async fn routes(State(cold): State<Cold>, uri: Uri) -> Answer {
     answer(async {
         Params::parse(uri.query(), &[])?;
@@ -113,7 +117,7 @@ pub(crate) async fn routes(State(cold): State<Cold>, uri: Uri) -> Answer {
     .await
 }
 
-/// Answers when the rule is in force.
+/// Sets or removes a rule, and responds once the change is in effect.
 pub(super) async fn change(
     router: &Frontend,
     parts: &Parts,
@@ -155,7 +159,7 @@ pub(super) async fn change(
     Err(refused(&map))
 }
 
-/// The first map whose rules are of a version, or of a later one.
+/// Waits for a cluster map whose rules are at `version` or later.
 async fn in_force(
     router: &Frontend,
     version: u64,
@@ -166,9 +170,9 @@ async fn in_force(
         let next = router.map_after(map.epoch(), deadline).await;
         map = next.ok_or_else(|| {
             let why = match map.under_way().moves.is_empty() {
-                true => "the groups haven't answered yet: ask again to hear what came of it",
-                false => "vnodes are on their way between groups, and the rules change after that: ask again, or pause \
-                          the moves with `caucus rebalance pause`",
+                true => "the groups have not responded yet; repeat the request to get the result",
+                false => "the rules change after the vnode moves in progress finish; repeat the request, or \
+                 pause the moves with `caucus rebalance pause`",
             };
             Problem::new(Code::InProgress, why)
         })?;
@@ -176,21 +180,21 @@ async fn in_force(
     Ok(map)
 }
 
-/// The reason that the rules are as they were.
+/// Returns the reason that the rules were not changed.
 fn refused(map: &ClusterMap) -> Problem {
     match map.under_way().rules.refused.as_deref() {
         Some(key) if !key.is_empty() => {
             let key = String::from_utf8_lossy(key);
             let why = format!(
-                "`{key}` would change its place: a rule can be changed while there are no such keys, and nothing of the past \
-                 is kept of them (`caucus compact`)"
+                "the rule would move `{key}`; delete the affected keys and discard their history \
+                 (`caucus compact`) first"
             );
             Problem::new(Code::PrefixNotEmpty, why)
         }
         _ => Problem::new(
             Code::Unavailable,
-            "a group didn't answer in time, and the rules are as they were: try again when `caucus cluster status` says that \
-             all is well",
+            "a group did not respond in time, so the rules are unchanged; retry when `caucus cluster \
+             status` reports a healthy cluster",
         ),
     }
 }

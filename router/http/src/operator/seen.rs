@@ -1,4 +1,4 @@
-//! The cluster at a moment: its map, and the reports of its nodes.
+//! A point-in-time view of the cluster.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -14,17 +14,17 @@ use tokio::time::Instant;
 use super::ring::{Shares, shares};
 use crate::problem::{Code, Problem};
 
-/// The time that the response waits for the placement leader's reports. It outlasts an ordinary election.
+/// The timeout for the placement leader's reports. It outlasts an ordinary election.
 pub(super) const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// See the module.
+/// The cluster map and the nodes' reports at one point in time.
 pub(super) struct Seen {
     pub(super) map: Arc<ClusterMap>,
-    /// `None`: no leader of the placement group answers.
+    /// The nodes' reports; `None` if no placement leader responded.
     pub(super) reported: Option<Reported>,
-    /// The leader of each group when this router asked it last, which may be long ago.
+    /// The leader of each group as cached by this router, which may be stale.
     asked: HashMap<GroupId, NodeId>,
-    /// These groups have no leader, whichever replica was the last one.
+    /// The groups without a quorum. They have no leader, whatever was last reported or cached.
     without_quorum: HashSet<GroupId>,
 }
 
@@ -53,13 +53,13 @@ impl Seen {
         Ok(seen)
     }
 
-    /// The input of the health model.
+    /// Returns the input of the health model.
     pub(super) fn view(&self) -> View<'_> {
         let reports = self.reported.as_ref().map(|reported| &*reported.nodes);
         View::new(&self.map, reports)
     }
 
-    /// The placement leader's knowledge of a node; nothing of one whose release doesn't tell.
+    /// Returns the placement leader's record of a node, or `None` if the release does not report it.
     pub(super) fn heard(&self, node: NodeId) -> Option<&NodeSeen> {
         let nodes = &self.reported.as_ref()?.nodes;
         nodes.iter().find(|seen| seen.node == node.0)
@@ -69,7 +69,7 @@ impl Seen {
         self.heard(node)?.about.as_ref()
     }
 
-    /// A replica as its own node told it.
+    /// Returns a replica's status as its own node reported it.
     pub(super) fn told(&self, group: GroupId, replica: &Replica) -> Option<&ReplicaAbout> {
         let replicas = &self.about(replica.node)?.replicas;
         replicas
@@ -77,7 +77,7 @@ impl Seen {
             .find(|told| (told.group, told.replica) == (group.0, replica.id.0))
     }
 
-    /// As the leader itself reported, if it did.
+    /// Returns a group's leader, preferring the leader's own report to the router's cache.
     pub(super) fn leader(&self, group: &Group) -> Option<NodeId> {
         if self.without_quorum.contains(&group.id) {
             return None;
@@ -94,8 +94,8 @@ impl Seen {
         }
     }
 
-    /// Entries of the leader's log that a replica lacks: as of reports that are up to a second apart, so a busy group's are
-    /// never quite even.
+    /// Returns the number of log entries by which a replica lags the leader. Reports are up to a second apart, so a
+    /// busy group rarely shows zero.
     pub(super) fn behind(&self, group: &Group, replica: &Replica) -> Option<u64> {
         let leader = group.replica_on(self.leader(group)?)?;
         let last = self.told(group.id, leader)?.last;
@@ -107,7 +107,7 @@ impl Seen {
         nodes.map(|node| self.describe(node)).collect()
     }
 
-    /// One node with its replicas.
+    /// Describes one node with its replicas.
     pub(super) fn node(&self, number: u32) -> Option<Value> {
         let node = self.map.node(NodeId(number))?;
         let mut described = self.describe(node);
@@ -149,7 +149,7 @@ impl Seen {
             "suspect": is_suspect,
             "silent_ms": heard.map(|heard| heard.silent_ms),
             "release": about.map(|about| &about.release),
-            // The first release didn't tell it.
+            // The first release does not report its level.
             "level": about.map(|about| about.level.max(1)),
             "peer_address": node.peer_address,
             "client_address": node.client_address,
@@ -163,7 +163,7 @@ impl Seen {
         })
     }
 
-    /// Whether a node has been silent for long, if anybody can say.
+    /// Whether a node has been silent for a long time. Returns `None` if there are no reports.
     pub(super) fn is_suspect(&self, node: NodeId) -> Option<bool> {
         let reported = self.reported.as_ref()?;
         Some(reported.suspects.contains(&node.0))
@@ -199,7 +199,7 @@ impl Seen {
         })
     }
 
-    /// A group's replicas, with how far they are.
+    /// Describes a group's replicas, with their lag.
     pub(super) fn replicas(&self, group: &Group) -> Vec<Value> {
         let mut described = replicas(&self.map, group);
         for (value, replica) in described.iter_mut().zip(&group.replicas) {
@@ -210,13 +210,13 @@ impl Seen {
     }
 }
 
-/// The reason that a replica has stopped, if it has.
+/// Returns the reason that a replica stopped, if it did.
 pub(super) fn stopped(told: Option<&ReplicaAbout>) -> Option<&str> {
     told.map(|told| &*told.stopped)
         .filter(|why| !why.is_empty())
 }
 
-/// A group's replicas, as the map has them.
+/// Describes a group's replicas from the cluster map alone.
 pub(super) fn replicas(map: &ClusterMap, group: &Group) -> Vec<Value> {
     let replicas = group.replicas.iter();
     replicas
@@ -234,5 +234,5 @@ pub(super) fn replicas(map: &ClusterMap, group: &Group) -> Vec<Value> {
 }
 
 pub(crate) fn no_map() -> Problem {
-    Problem::new(Code::Unavailable, "there is no cluster map yet")
+    Problem::new(Code::Unavailable, "the cluster map is not loaded yet")
 }

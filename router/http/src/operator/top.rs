@@ -1,4 +1,4 @@
-//! Hot spots: what is asked for most, as the nodes told it in the last ten seconds.
+//! Hot spots, based on the load that nodes reported in the last ten seconds.
 
 use std::collections::BTreeMap;
 
@@ -16,14 +16,14 @@ use crate::params::{Params, impossible};
 use crate::problem::{Code, Problem};
 use crate::reply::Answer;
 
-/// Rows, if nobody says how many.
+/// The default number of rows.
 const ROWS: usize = 20;
 pub(super) const ROWS_MAX: usize = 1000;
 pub(super) const PARAMS: &[&str] = &["by", "limit"];
-/// What a write counts beside a read, where rows are put in order.
+/// The weight of a write relative to a read when rows are ranked.
 const WRITE_COST: f32 = 4.0;
 
-/// `GET /v1/top?by=&limit=`.
+/// Handles `GET /v1/top?by=&limit=`.
 pub(crate) async fn top(State(cold): State<Cold>, uri: Uri) -> Answer {
     answer(async {
         let params = Params::parse(uri.query(), PARAMS)?;
@@ -43,7 +43,7 @@ pub(crate) async fn top(State(cold): State<Cold>, uri: Uri) -> Answer {
         let load = load.ok_or_else(|| {
             Problem::new(
                 Code::Unavailable,
-                "the leader of the placement group doesn't answer, or has an older release",
+                "the placement leader is not responding or runs an older release",
             )
         })?;
         Ok(by(&map, &load, rows).into())
@@ -51,7 +51,7 @@ pub(crate) async fn top(State(cold): State<Cold>, uri: Uri) -> Answer {
     .await
 }
 
-/// Groups, the busiest first.
+/// Ranks groups by load, busiest first.
 fn groups(map: &ClusterMap, load: &Load, rows: usize) -> Vec<Value> {
     let all = map.groups().iter();
     let mut groups: BTreeMap<u32, VnodeLoad> = all
@@ -87,7 +87,7 @@ fn vnodes(map: &ClusterMap, load: &Load, rows: usize) -> Vec<Value> {
     ring::vnodes(map, Some(load), busiest.take(rows))
 }
 
-/// Of the busiest keys alone.
+/// Ranks directories, counting only the busiest keys.
 fn directories(_map: &ClusterMap, load: &Load, rows: usize) -> Vec<Value> {
     let mut directories = BTreeMap::<&[u8], f32>::new();
     for told in &load.keys {
@@ -132,7 +132,7 @@ fn vnode_of(map: &ClusterMap, number: u32) -> Option<Vnode> {
     map.ring().arc(vnode).map(|_| vnode)
 }
 
-/// One digit behind the point: it is a sample.
+/// Rounds to one decimal place, because rates are sampled.
 pub(super) fn rounded(rate: f32) -> f64 {
     (f64::from(rate) * 10.0).round() / 10.0
 }

@@ -1,4 +1,4 @@
-//! The names of all things of a kind.
+//! Lists the names of all recipe objects of one kind.
 
 use bytes::Bytes;
 use caucus_api::range::prefix_end;
@@ -12,28 +12,32 @@ use crate::openapi::{self, Fields, Operation, fields, range, text};
 use crate::problem::Problem;
 use crate::reply::{self, Answer};
 
-/// Names of one page.
+/// The maximum number of names per page.
 const NAMES_MAX: usize = 10_000;
 const NAMES_DEFAULT: usize = 1_000;
 
-/// Of [`names`].
+/// The query parameters of [`names`].
 pub(super) const PARAMS: &[&str] = &["timeout", "limit", "after"];
 
-/// The operation that lists names; `field` as of [`names`].
+/// Describes the operation that lists names. `field` is as for [`names`].
 pub(super) fn operation(id: &'static str, path: &'static str, field: &str) -> Operation {
-    openapi::get(id, path, "The names in use")
+    openapi::get(id, path, "Lists the names in use")
         .query(PARAMS)
-        .param("limit", range(1..=NAMES_MAX), "names of a page")
+        .param(
+            "limit",
+            range(1..=NAMES_MAX),
+            "the maximum number of names per page",
+        )
         .gives(200, listed(field))
 }
 
-/// As [`names`] answers.
+/// Returns the schema of the response of [`names`].
 pub(super) fn listed(field: &str) -> Fields {
     fields().list(field, text()).booleans("more")
 }
 
-/// `GET /v1/{kinds}`: the names of those that have keys, in the order of their keys; a page of them, after the
-/// name `after`.
+/// Handles `GET /v1/{kinds}`: one page of the names of objects that have keys, in key order, starting after the name
+/// `after`.
 pub(super) async fn names(call: Call<'_>, kind: &str, field: &str) -> Result<Answer, Problem> {
     let params = call.params(PARAMS)?;
     let deadline = call.deadline(&params)?;

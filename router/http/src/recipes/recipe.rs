@@ -1,4 +1,4 @@
-//! The recipes that are served as `/v1/{recipe}/…`.
+//! The table of recipes, which are served at `/v1/{recipe}/…`.
 
 use http::Response;
 
@@ -10,7 +10,7 @@ use crate::reply::Body;
 
 macro_rules! recipes {
     ($($recipe:ident $folder:ident,)*) => {
-        /// Something that people coordinate with.
+        /// A coordination primitive.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub(crate) enum Recipe {
             $($recipe,)*
@@ -19,22 +19,22 @@ macro_rules! recipes {
         impl Recipe {
             pub(crate) const ALL: &[Recipe] = &[$(Recipe::$recipe,)*];
 
-            /// As its path and its folder are called.
+            /// Returns the name of the recipe's route and module.
             pub(crate) const fn name(self) -> &'static str {
                 match self { $(Recipe::$recipe => stringify!($folder),)* }
             }
 
-            /// Its path, and the label of its metrics.
+            /// Returns the recipe's path, which is also its metric label.
             pub(crate) const fn path(self) -> &'static str {
                 match self { $(Recipe::$recipe => concat!("/v1/", stringify!($folder)),)* }
             }
 
-            /// What is served there.
+            /// Returns the recipe's OpenAPI operations.
             pub(crate) fn operations(self) -> Vec<Operation> {
                 match self { $(Recipe::$recipe => $folder::http::operations(),)* }
             }
 
-            /// Answers a call.
+            /// Handles a request.
             pub(crate) async fn handle(self, call: Call<'_>) -> Result<Response<Body>, Problem> {
                 match self { $(Recipe::$recipe => $folder::http::handle(call).await,)* }
             }
@@ -57,7 +57,7 @@ recipes! {
 impl Recipe {
     pub(crate) const COUNT: usize = Recipe::ALL.len();
 
-    /// The recipe that is served at a path.
+    /// Returns the recipe that is served at a path.
     pub(crate) fn of(path: &str) -> Option<Recipe> {
         let is_at = |recipe: &&Recipe| {
             let rest = path.strip_prefix(recipe.path());
@@ -66,7 +66,7 @@ impl Recipe {
         Recipe::ALL.iter().find(is_at).copied()
     }
 
-    /// The rest of a path after the recipe.
+    /// Returns the rest of a path after the recipe's name.
     pub(crate) fn rest(self, path: &str) -> &str {
         let rest = path.strip_prefix(self.path()).unwrap_or_default();
         rest.strip_prefix('/').unwrap_or(rest)

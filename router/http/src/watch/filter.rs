@@ -1,4 +1,4 @@
-//! The changes that a client wants to hear of.
+//! Server-side filters for watch events.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -18,23 +18,23 @@ pub(super) enum Kind {
     Delete,
 }
 
-/// The changes that pass.
+/// Selects the events to deliver.
 #[derive(Debug)]
 pub(super) struct Filter {
-    /// Nothing else.
+    /// Delivers only events of this kind.
     pub(super) only: Option<Kind>,
     pub(super) glob: Option<GlobMatcher>,
-    /// Keys with at most so many segments after the prefix.
+    /// The maximum number of key segments after the prefix.
     pub(super) depth: Option<usize>,
     /// The length of the prefix.
     pub(super) prefix: usize,
-    /// Only puts after which the value is another one.
+    /// Whether to skip puts that do not change the value.
     pub(super) changed: bool,
     pub(super) show: Show,
 }
 
 impl Filter {
-    /// Whether the record before decides on something.
+    /// Whether the filter needs the previous record.
     pub(super) fn needs_previous(&self) -> bool {
         self.changed
     }
@@ -71,10 +71,10 @@ fn is_unchanged(event: &Event) -> bool {
     }
 }
 
-/// Reads a pattern: `*` and `?` (one byte) stop at a `/`, `**` does not, `[a-z]` and `{a,b}` choose.
+/// Compiles a glob. `*` and `?` (one byte) do not match `/`, `**` does, and `[a-z]` and `{a,b}` match alternatives.
 pub(super) fn glob(pattern: &[u8]) -> Result<GlobMatcher, Problem> {
-    let wrong = |why: &str| impossible("glob", &format!("a pattern of whole keys: {why}"));
-    let pattern = std::str::from_utf8(pattern).map_err(|_| wrong("this is not UTF-8"))?;
+    let wrong = |why: &str| impossible("glob", &format!("a valid pattern for whole keys: {why}"));
+    let pattern = std::str::from_utf8(pattern).map_err(|_| wrong("invalid UTF-8"))?;
     let glob = GlobBuilder::new(pattern)
         .literal_separator(true)
         .backslash_escape(true)
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_and_changes() {
+    fn events_are_filtered_by_kind_and_changed_value() {
         let put = event(record("x"), record("y"));
         let same = event(record("x"), record("x"));
         let delete = event(None, record("x"));

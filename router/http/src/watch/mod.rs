@@ -1,15 +1,15 @@
-//! `GET /v1/watch`: changes as they happen, as server-sent events or as lines of JSON.
+//! `GET /v1/watch`: streams changes as server-sent events or NDJSON.
 //!
 //! ```text
 //!  [state …, synced] ─▶ changes, changes, … ─▶ end
 //! ```
 //!
-//! One message holds all changes of one revision, and that is the message's id: a client that comes back
-//! with `Last-Event-ID` gets every later one, or is told that they are compacted. With `initial` the keys
-//! as they are come first, all of one revision, and the changes after it follow without a gap.
+//! Each message holds all changes of one revision, and that revision is the message's ID. A client that reconnects with
+//! `Last-Event-ID` receives every later message, or a compaction error. With `initial`, the stream starts with a
+//! snapshot of the keys at one revision, and later changes follow without a gap.
 //!
-//! A client that doesn't take what it is sent holds back only itself: nothing is read for it until it
-//! does; after a while it is told where to begin again.
+//! A slow client delays only itself: nothing is read for it until it consumes the stream. If it stalls for too long,
+//! the stream ends with a revision to resume from.
 
 mod filter;
 mod request;
@@ -35,9 +35,9 @@ use super::frames::{self, ALIVE, Frames, Source};
 use super::openapi::{self, Operation, fields, message, word};
 use super::problem::{Code, Problem};
 
-/// The stream's only watch.
+/// The ID of the stream's only watch.
 const WATCH: u64 = 0;
-/// Messages that are ready are sent together, up to about so much.
+/// The approximate maximum size of a chunk of ready messages.
 const CHUNK_BYTES: usize = 64 << 10;
 
 pub(super) fn operations() -> Vec<Operation> {
@@ -60,9 +60,10 @@ pub(super) fn operations() -> Vec<Operation> {
         message("progress", fields().numbers("revision")),
     ];
     vec![
-        openapi::get("watch", "/v1/watch", "Changes of keys as they happen")
+        openapi::get("watch", "/v1/watch", "Streams changes to keys")
             .more(
-                "One of `key`, `key64`, `prefix`, or `start` and `end` says what is watched; without them all keys are.",
+                "Select the keys with one of `key`, `key64`, `prefix`, or `start` and `end`. Without \
+                 any of them, all keys are watched.",
             )
             .query(request::PARAMS)
             .resumed()
@@ -71,7 +72,7 @@ pub(super) fn operations() -> Vec<Operation> {
     ]
 }
 
-/// Begins a watch; what is wrong with the request is told before it.
+/// Starts a watch. An invalid request returns an error response instead of a stream.
 pub(super) async fn begin(
     router: &Frontend,
     parts: &Parts,
@@ -103,15 +104,15 @@ impl Source for Stream {
     }
 }
 
-/// A watch that is being answered.
+/// The state of a watch response.
 struct Stream {
     router: Frontend,
     watches: Watches,
     spec: WatchSpec,
     filter: Filter,
-    /// The keys as they are, as far as they are still to be sent.
+    /// The part of the initial snapshot that remains to be sent.
     initial: Option<Initial>,
-    /// The time between two words about how far the watch has got, if the client wants them.
+    /// The interval of progress notifications, if the client requested them.
     progress: Option<Duration>,
     next_progress: Instant,
     lately: Lately,
@@ -139,7 +140,8 @@ impl Stream {
         }
     }
 
-    /// Opens the watch, or fixes the revision of the initial state; the revision after which changes are told.
+    /// Opens the watch, or chooses the revision of the initial snapshot. Returns the revision after which changes are
+    /// delivered.
     async fn open(&mut self, deadline: Instant) -> Result<Revision, Error> {
         if let Some(initial) = &mut self.initial {
             let revision = self.router.granted(deadline).await?;
@@ -155,7 +157,7 @@ impl Stream {
         Ok(Revision(from.0 - 1))
     }
 
-    /// A page of the initial state; the watch begins after the last.
+    /// Writes one page of the initial snapshot, and opens the watch after the last page.
     async fn state(&mut self, mut initial: Initial, writer: &mut Writer<'_>) -> Result<(), Error> {
         let deadline = Instant::now() + self.timeout;
         initial.listing.limit = PAGE_KEYS_MAX;
@@ -177,7 +179,7 @@ impl Stream {
         Ok(())
     }
 
-    /// Waits for something to say.
+    /// Waits until at least one message is written.
     async fn changes(&mut self, writer: &mut Writer<'_>) {
         while writer.len() == 0 {
             tokio::select! {
@@ -192,7 +194,7 @@ impl Stream {
                 () = sleep_until(self.next_progress), if self.progress.is_some() => {
                     self.ask_progress();
                 }
-                // What the watch waits for it goes on waiting for.
+                // If the oracle request failed, the watch keeps its previous target revision.
                 revision = self.lately.answer() => if let Some(revision) = revision {
                     self.watches.reach(WATCH, revision);
                 },
@@ -222,7 +224,7 @@ impl Stream {
         }
     }
 
-    /// Lets the watch say how far it has got, once it is past all that is granted now.
+    /// Requests a progress notification, which is sent once the watch passes the latest granted revision.
     fn ask_progress(&mut self) {
         let every = self.progress.unwrap_or(ALIVE);
         self.next_progress = Instant::now() + every;

@@ -1,4 +1,4 @@
-//! A client's question to `/v1/watch`.
+//! Parses requests to `/v1/watch`.
 
 use std::time::Duration;
 
@@ -35,24 +35,24 @@ pub(super) const PARAMS: &[&str] = &[
     "timeout",
 ];
 
-/// Marks of progress are at least so far apart, in seconds...
+/// The minimum interval of progress notifications, in seconds.
 const PROGRESS_MIN: usize = 1;
-/// ... and at most.
+/// The maximum interval of progress notifications, in seconds.
 const PROGRESS_MAX: usize = 3600;
 
-/// A request that makes sense.
+/// A validated watch request.
 pub(super) struct Asked {
     pub(super) spec: WatchSpec,
     pub(super) filter: Filter,
     pub(super) form: Form,
-    /// The keys as they are come first.
+    /// The listing for the initial snapshot, if one was requested.
     pub(super) initial: Option<Listing>,
     pub(super) progress: Option<Duration>,
-    /// Of each question that the stream needs an answer to.
+    /// The timeout of each internal request that the stream makes.
     pub(super) timeout: Duration,
 }
 
-/// Reads a request.
+/// Parses and validates a request.
 pub(super) fn parse(parts: &Parts, options: &RouterOptions) -> Result<Asked, Problem> {
     let params = Params::parse(parts.uri.query(), PARAMS)?;
     let (start, end, prefix) = range(&params)?;
@@ -62,7 +62,7 @@ pub(super) fn parse(parts: &Parts, options: &RouterOptions) -> Result<Asked, Pro
     if initial && from.is_some() {
         return Err(Problem::new(
             Code::BadQueryValue,
-            "`initial` is the state as it is now: there is no `from` with it",
+            "`initial` starts from the current state and cannot be combined with `from`",
         ));
     }
     let from = match resumed {
@@ -85,7 +85,7 @@ pub(super) fn parse(parts: &Parts, options: &RouterOptions) -> Result<Asked, Pro
         start,
         end,
     };
-    // Who comes back has seen it.
+    // A resuming client has already received the initial snapshot.
     let initial = (initial && resumed.is_none()).then(|| Listing {
         start: spec.start.clone(),
         end: listing_end(&spec),
@@ -102,7 +102,7 @@ pub(super) fn parse(parts: &Parts, options: &RouterOptions) -> Result<Asked, Pro
     })
 }
 
-/// The first key and the end of the range, if it is one, and what all its keys begin with.
+/// Returns the start key, the range end (`None` for a single key) and the common prefix.
 fn range(params: &Params<'_>) -> Result<(Bytes, Option<Bytes>, Bytes), Problem> {
     let bytes = |name| Bytes::copy_from_slice(params.get(name).unwrap_or(b""));
     let given = |name| params.get(name).is_some();
@@ -115,7 +115,7 @@ fn range(params: &Params<'_>) -> Result<(Bytes, Option<Bytes>, Bytes), Problem> 
     if ways.iter().filter(|given| **given).count() > 1 {
         return Err(Problem::new(
             Code::BadQueryValue,
-            "one of `key`, `key64`, `prefix`, or `start` and `end` says what is watched; none: all keys",
+            "specify at most one of `key`, `key64`, `prefix`, or `start` and `end`; omit them to watch all keys",
         ));
     }
     if given("key") {
@@ -132,14 +132,17 @@ fn range(params: &Params<'_>) -> Result<(Bytes, Option<Bytes>, Bytes), Problem> 
         false => (bytes("start"), bytes("end")),
     };
     if !end.is_empty() && start >= end {
-        return Err(impossible("end", "above `start`, or nothing can change"));
+        return Err(impossible(
+            "end",
+            "greater than `start`, or the range is empty",
+        ));
     }
     Ok((start, Some(end), prefix))
 }
 
 fn listing_end(spec: &WatchSpec) -> Bytes {
     spec.end.clone().unwrap_or_else(|| {
-        // The first key after it.
+        // The key's immediate successor.
         [&spec.start[..], &[0]].concat().into()
     })
 }

@@ -1,4 +1,4 @@
-//! The messages of a watch.
+//! Encodes the messages of a watch.
 
 use std::sync::Arc;
 
@@ -10,14 +10,15 @@ use crate::frames::Frames;
 use crate::json::{self, Object};
 use crate::problem::{Code, Problem};
 
-/// Gathers messages until they are sent.
+/// Writes watch messages into the stream's buffer.
 pub(super) struct Writer<'a> {
     frames: &'a mut Frames,
-    /// Messages have the revision as their id: a watch by group can't be resumed by one number.
+    /// Whether messages carry their revision as an ID. A watch ordered by group cannot be resumed from a single
+    /// revision.
     has_ids: bool,
 }
 
-/// The form of changes.
+/// Selects the fields of a change to include.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Show {
     pub(super) keys_only: bool,
@@ -40,13 +41,13 @@ impl<'f> Writer<'f> {
         self.frames.has_ended()
     }
 
-    /// One message: a name, an id, and the fields of its object.
+    /// Writes a message with an event name, an ID and the given fields.
     fn message(&mut self, name: &str, id: Option<u64>, fields: impl FnOnce(&mut Object<'_>)) {
         let id = id.filter(|_| self.has_ids);
         self.frames.message(name, id, fields);
     }
 
-    /// Keys as they are, in messages of their own; how many.
+    /// Writes one message per key of the initial snapshot, and returns their number.
     pub(super) fn state<'a>(
         &mut self,
         items: impl Iterator<Item = &'a Item>,
@@ -65,7 +66,7 @@ impl<'f> Writer<'f> {
         count
     }
 
-    /// The state is whole.
+    /// Marks the end of the initial snapshot.
     pub(super) fn synced(&mut self, revision: u64, items: usize) {
         self.message("synced", Some(revision), |object| {
             object.number("revision", revision);
@@ -73,7 +74,7 @@ impl<'f> Writer<'f> {
         });
     }
 
-    /// The changes of one revision; nothing if there is nothing to tell.
+    /// Writes the changes of one revision, unless there are none.
     pub(super) fn changes<'a>(
         &mut self,
         revision: u64,
@@ -96,26 +97,25 @@ impl<'f> Writer<'f> {
         });
     }
 
-    /// Nothing at or below a revision follows.
+    /// Writes a progress notification: no more events follow at or below `revision`.
     pub(super) fn progress(&mut self, revision: u64) {
         self.message("progress", Some(revision), |object| {
             object.number("revision", revision);
         });
     }
 
-    /// The last message: what was to come next is compacted.
+    /// Ends the stream because the next events are compacted.
     pub(super) fn compacted(&mut self, revision: u64) {
-        let detail = format!("what happened before revision {revision} isn't kept");
+        let detail = format!("the history before revision {revision} is compacted");
         let problem = Problem::new(Code::Compacted, detail);
         self.end(&problem, |object| {
             object.number("compact_revision", revision);
         });
     }
 
-    /// The last message: the client was too slow, or a group can't be asked.
+    /// Ends the stream because the client was too slow or a group is unreachable.
     pub(super) fn lagging(&mut self, resume: u64) {
-        let detail = "too little was read for too long, or a group doesn't answer; \
-                      a watch from `resume` on misses nothing";
+        let detail = "the client read too slowly or a group is not responding; watch again from `resume` to miss no events";
         self.end(&Problem::new(Code::Lagging, detail), |object| {
             object.number("resume", resume);
         });

@@ -1,4 +1,4 @@
-//! The `:authority` in a block of headers (HPACK, RFC 7541).
+//! Rewrites an invalid `:authority` in a header block (HPACK, RFC 7541).
 
 use std::ops::Range;
 
@@ -6,20 +6,20 @@ use http::uri::Authority;
 
 use super::huffman;
 
-/// Longer values are left as they are: decoding is work, and who has so many endpoints has other troubles.
+/// Longer values are left unchanged to bound the decoding cost. No realistic endpoint list is that long.
 const VALUE_BYTES_MAX: usize = 4 << 10;
-/// `:authority` in HPACK's static table; encoders prefer it to a name that they have sent themselves.
+/// The index of `:authority` in HPACK's static table. Encoders prefer it to a dynamic entry with the same name.
 const AUTHORITY: usize = 1;
 
-/// A string in a block.
+/// A string literal in a header block.
 struct Text {
     at: Range<usize>,
-    /// With HPACK's Huffman code.
+    /// Whether the string is Huffman-encoded.
     is_coded: bool,
 }
 
-/// Makes each `:authority` of a block valid that is written out, by another of the same length, coded and decoded.
-/// Later requests point at the entry that it makes in the table.
+/// Replaces each invalid literal `:authority` in a block with a valid one of the same encoded and decoded length. Later
+/// requests refer to the resulting dynamic table entry.
 pub(super) fn mend(block: &mut [u8]) {
     let mut at = 0;
     while let Some((end, authority)) = field(block, at) {
@@ -45,18 +45,18 @@ fn is_invalid(value: &[u8]) -> bool {
     Authority::try_from(value).is_err()
 }
 
-/// The end of the field that begins here, and its value if it is an `:authority`; none at the end, or if it is
-/// broken.
+/// Returns the end of the field at `at`, and its value if it is an `:authority`. Returns `None` at the end of the block
+/// or for a malformed field.
 fn field(block: &[u8], at: usize) -> Option<(usize, Option<Text>)> {
     let first = *block.get(at)?;
     let (bits, has_value) = match first {
-        // A whole field of a table.
+        // An indexed header field.
         0x80.. => (7, false),
-        // A value that gets into the table.
+        // A literal with incremental indexing.
         0x40.. => (6, true),
-        // The table's new size.
+        // A dynamic table size update.
         0x20.. => (5, false),
-        // A value that doesn't get into it.
+        // A literal without indexing, or never indexed.
         _ => (4, true),
     };
     let (name, mut at) = integer(block, at, bits)?;
@@ -77,7 +77,7 @@ fn text(block: &[u8], at: usize) -> Option<Text> {
     (at.end <= block.len()).then_some(Text { at, is_coded })
 }
 
-/// An integer that begins in the lower bits of a byte (RFC 7541, 5.1), and where it ends.
+/// Decodes an integer with a `bits`-bit prefix (RFC 7541, section 5.1), and returns it with its end offset.
 fn integer(block: &[u8], at: usize, bits: u32) -> Option<(usize, usize)> {
     let most = (1 << bits) - 1;
     let mut value = usize::from(*block.get(at)?) & most;
@@ -109,8 +109,8 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_that_names_no_host_is_replaced() {
-        // After a table size update, `:method: POST` and a path that is new; before `te: trailers`.
+    fn an_invalid_authority_is_replaced() {
+        // The authority follows a table size update, `:method: POST` and a literal path, and precedes `te: trailers`.
         let before = [&b"\x3f\xe1\x1f\x83"[..], &plain(0x44, b"/a/b")].concat();
         let after = [&b"\x40"[..], b"\x02te\x08trailers"].concat();
         let odd = b"#initially=[http://127.0.0.1:2379]";
@@ -122,13 +122,13 @@ mod tests {
                 assert_eq!(mended(&block), block);
             }
         }
-        // The same value as another field's.
+        // The same value in another field is unchanged.
         let path = plain(0x44, odd);
         assert_eq!(mended(&path), path);
     }
 
     #[test]
-    fn a_coded_authority_keeps_both_lengths() {
+    fn a_huffman_encoded_authority_keeps_both_lengths() {
         // `https://www.example.com`, RFC 7541, C.6.1.
         let odd = b"\x9d\x29\xad\x17\x18\x63\xc7\x8f\x0b\x97\xc8\xe9\xae\x82\xae\x43\xd3";
         let block = [&[0x41, 0x80 | odd.len() as u8], &odd[..], b"\x86"].concat();
@@ -144,15 +144,15 @@ mod tests {
     }
 
     #[test]
-    fn long_values_are_found_by_their_lengths() {
+    fn multi_byte_lengths_are_decoded() {
         let length = 300;
-        // 127 + 173, in two further bytes.
+        // The length is 127 + 173, with two continuation bytes.
         let block = |byte| [&b"\x41\x7f\xad\x01"[..], &vec![byte; length], b"\x86"].concat();
         assert_eq!(mended(&block(b'/')), block(b'a'));
     }
 
     #[test]
-    fn broken_header_blocks_stay_as_they_are() {
+    fn malformed_header_blocks_are_unchanged() {
         let whole = plain(0x41, b"#initially=[]");
         for end in 0..whole.len() {
             assert_eq!(mended(&whole[..end]), whole[..end]);

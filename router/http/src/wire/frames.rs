@@ -1,17 +1,17 @@
-//! HTTP/2's frames (RFC 9113, 4.1), as they come in.
+//! Scans incoming HTTP/2 frames (RFC 9113, section 4.1).
 
 use std::ops::Range;
 
 use super::authority;
 
-/// The first bytes of a client that speaks HTTP/2.
+/// The HTTP/2 client connection preface.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEAD_BYTES: usize = 9;
-/// `h2` refuses larger frames; nobody told the client that it may send any.
+/// The default maximum frame size. The server advertises no larger one, so `h2` rejects larger frames.
 const FRAME_BYTES_MAX: usize = 16 << 10;
-/// Headers that a request may have, in the size that counts for HTTP/2, and so about the most of a block.
+/// The maximum header list size of a request, as HTTP/2 counts it. It also roughly bounds a header block.
 pub(crate) const HEADERS_BYTES_MAX: u32 = 64 << 10;
-/// A block of headers with the heads of its frames and their padding. A longer one passes as it is.
+/// The maximum size of a header block, including frame headers and padding. A longer block passes through unchanged.
 const BLOCK_BYTES_MAX: usize = HEADERS_BYTES_MAX as usize + FRAME_BYTES_MAX;
 
 const HEADERS: u8 = 1;
@@ -20,46 +20,46 @@ const END_HEADERS: u8 = 0x4;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
 
-/// Follows what one client sends.
+/// The state of the scanner for one client's input.
 #[derive(Debug)]
 pub(super) enum Frames {
-    /// So many bytes of the preface were there.
+    /// This many bytes of the preface have been received.
     Preface(usize),
-    /// The next byte begins a frame.
+    /// The next byte starts a frame.
     Between,
-    /// So many bytes are to come of a frame without headers.
+    /// This many bytes remain of a frame that carries no headers.
     Inside(usize),
-    /// It isn't HTTP/2, or is beyond what is allowed.
+    /// The input is not HTTP/2 or exceeds the limits, and passes through unchanged.
     Other,
 }
 
 enum Found {
-    /// A frame of another kind, of this length.
+    /// A non-header frame of this length.
     Frame(usize),
-    /// A block of headers.
+    /// A complete header block.
     Block(Block),
     /// More bytes are needed.
     Part,
     Broken,
 }
 
-/// The place of a block of headers, in one frame or several.
+/// The byte ranges of a header block, in one or more frames.
 struct Block {
     first: Range<usize>,
-    /// Nearly always none.
+    /// The fragments in CONTINUATION frames, which are rare.
     more: Vec<Range<usize>>,
     /// The end of the last frame.
     end: usize,
 }
 
 impl Frames {
-    /// Whether it is HTTP/2, as far as is known.
+    /// Whether the input so far is HTTP/2.
     pub(super) fn are_followed(&self) -> bool {
         matches!(self, Frames::Between | Frames::Inside(_))
     }
 
-    /// Makes the headers in these bytes valid, which come after all that went on before. So many of them may go on;
-    /// the others must come again, with more behind them.
+    /// Repairs the headers in `bytes`, which continue the input already consumed. Returns the number of bytes that may
+    /// be forwarded. The caller must pass the rest again with more input.
     pub(super) fn follow(&mut self, bytes: &mut [u8]) -> usize {
         let mut at = 0;
         while at < bytes.len() {
@@ -123,7 +123,7 @@ fn mend(bytes: &mut [u8], block: &Block) {
     }
 }
 
-/// The frame that begins here, with those that belong to it.
+/// Parses the frame at the start of `bytes`, with its CONTINUATION frames.
 fn found(bytes: &[u8]) -> Found {
     let (mut first, mut more) = (None, Vec::new());
     let mut begin = 0;
@@ -163,7 +163,7 @@ fn found(bytes: &[u8]) -> Found {
     }
 }
 
-/// The place of the block's bytes in the payload of a frame.
+/// Returns the range of the header block fragment in a frame's payload.
 fn fragment(kind: u8, flags: u8, payload: &[u8]) -> Option<Range<usize>> {
     let (mut start, mut end) = (0, payload.len());
     if kind == HEADERS && flags & PADDED != 0 {
@@ -190,7 +190,7 @@ mod tests {
         [&head, authority, b"\x84"].concat()
     }
 
-    /// All kinds of frames around blocks with this authority, some in pieces.
+    /// Returns a mix of frames and header blocks with this authority, including a fragmented block.
     fn sent(authority: &[u8]) -> Vec<u8> {
         let block = block(authority);
         let padded = [&[3], &block[..], &[0; 3]].concat();
@@ -211,7 +211,7 @@ mod tests {
         .concat()
     }
 
-    /// The bytes that go on if they come in pieces of these lengths, in turn.
+    /// Returns the bytes that are forwarded when the input arrives in chunks that cycle through `lengths`.
     fn passed(bytes: &[u8], lengths: &[usize]) -> Vec<u8> {
         let mut frames = Frames::Preface(0);
         let (mut rest, mut waiting, mut passed) = (bytes, Vec::new(), Vec::new());
@@ -230,18 +230,18 @@ mod tests {
     }
 
     #[test]
-    fn authorities_are_mended_wherever_the_bytes_are_cut() {
+    fn authorities_are_repaired_at_any_chunk_boundary() {
         let (odd, mended) = (sent(b"http://[x]"), sent(b"aaaaaaaaaa"));
         for cut in 1..=odd.len() {
-            assert!(passed(&odd, &[cut, odd.len()]) == mended, "cut at {cut}");
-            assert!(passed(&odd, &[cut]) == mended, "pieces of {cut}");
+            assert!(passed(&odd, &[cut, odd.len()]) == mended, "split at {cut}");
+            assert!(passed(&odd, &[cut]) == mended, "chunks of {cut}");
         }
         let fine = sent(b"[::1]:2379");
         assert!(passed(&fine, &[7]) == fine);
     }
 
     #[test]
-    fn only_headers_wait_for_more() {
+    fn only_incomplete_header_blocks_are_buffered() {
         let mut frames = Frames::Preface(0);
         let mut begun = [PREFACE, &frame(0, 0, &[7; 1000])[..500]].concat();
         assert_eq!(frames.follow(&mut begun), begun.len());
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_frames_and_other_protocols_pass_unchanged() {
+    fn malformed_frames_and_other_protocols_pass_unchanged() {
         let block = block(b"http://x");
         let headers = frame(HEADERS, END_HEADERS, &block);
         let too_long = [0, 64, 1, HEADERS, END_HEADERS, 0, 0, 0, 1];

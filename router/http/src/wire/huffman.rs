@@ -1,7 +1,7 @@
-//! HPACK's code for text (RFC 7541, appendix B), as far as an authority needs it.
+//! The subset of the HPACK Huffman code (RFC 7541, appendix B) that an authority needs.
 
-/// Bits of a code, the first code that has so many, and whose they are, in order. Longer codes are for bytes that
-/// are hardly text.
+/// For each code length in bits, the first code and the symbols in code order. Longer codes are omitted, because their
+/// symbols rarely occur in text.
 const CODES: [(u32, u32, &[u8]); 10] = [
     (5, 0x0, b"012aceiost"),
     (6, 0x14, b" %-./3456789=A_bdfghlmnpru"),
@@ -15,12 +15,12 @@ const CODES: [(u32, u32, &[u8]); 10] = [
     (15, 0x7ffc, b"<`{"),
 ];
 
-/// A letter with a code of 5 bits, the shortest.
+/// The letter `a`, with a 5-bit code, the shortest length.
 const SHORT: (u32, u32) = (5, 0x3);
-/// A tilde, with a code of 13 bits.
+/// The tilde, with a 13-bit code.
 const LONG: (u32, u32) = (13, 0x1ffd);
 
-/// The text; none if it is no code, or has bytes that are no text.
+/// Decodes a string. Returns `None` if the encoding is invalid or has symbols outside `CODES`.
 pub(super) fn decode(coded: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::with_capacity(coded.len() * 8 / 5);
     let (mut code, mut bits) = (0, 0);
@@ -36,7 +36,7 @@ pub(super) fn decode(coded: &[u8]) -> Option<Vec<u8>> {
             }
         }
     }
-    // The last byte is filled up with ones.
+    // The last byte must be padded with ones.
     (bits < 8 && code == (1 << bits) - 1).then_some(text)
 }
 
@@ -45,8 +45,8 @@ fn letter(bits: u32, code: u32) -> Option<u8> {
     letters.get(code.checked_sub(*first)? as usize).copied()
 }
 
-/// Fills the bytes with the code of a text of so many letters: first tildes, then `a`s. Whether it can: there is
-/// none for more letters, or for far fewer.
+/// Fills `coded` with the encoding of `letters` characters: first tildes, then `a`s. Returns `false` if there are too
+/// many or too few characters for its length.
 pub(super) fn fill(coded: &mut [u8], letters: usize) -> bool {
     let Some(spare) = (coded.len() * 8).checked_sub(letters * 5) else {
         return false;
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_standards_examples_are_understood() {
+    fn the_rfc_examples_are_decoded() {
         // RFC 7541, C.4.1 to C.4.3 and C.6.1.
         let examples: [(&[u8], &str); 4] = [
             (
@@ -94,16 +94,12 @@ mod tests {
             assert_eq!(decode(coded).as_deref(), Some(text.as_bytes()));
         }
         assert_eq!(decode(b""), Some(Vec::new()));
-        assert_eq!(
-            decode(b"\xff\xff\xff\xff"),
-            None,
-            "the end of the text in it"
-        );
-        assert_eq!(decode(b"\x18"), None, "filled up with zeros");
+        assert_eq!(decode(b"\xff\xff\xff\xff"), None, "contains the EOS symbol");
+        assert_eq!(decode(b"\x18"), None, "padded with zeros");
     }
 
     #[test]
-    fn no_code_begins_another() {
+    fn the_code_is_prefix_free() {
         let all = CODES.iter().flat_map(|(bits, first, letters)| {
             (0..letters.len() as u32).map(move |n| (*bits, first + n))
         });

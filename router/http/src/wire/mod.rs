@@ -1,19 +1,19 @@
-//! Bytes of a connection, before HTTP is made of them.
+//! Preprocesses the bytes of a connection before the HTTP parser sees them.
 //!
-//! gRPC's libraries let a client name anything as the `:authority` of its calls, and etcd takes it. Some
-//! releases of etcd's Go client name no host there: 3.5.0 a list of endpoints in every call, 3.4.0 to 3.4.27 a
-//! URL in calls that are for one node. RFC 9113 (8.3.1) has no such value, and `h2` resets the stream. So those
-//! values are made valid on the way in; nothing here asks for an authority.
+//! gRPC libraries let a client send any `:authority`, and etcd accepts it. Some releases of etcd's Go client send a
+//! value that is not a host: 3.5.0 sends a list of endpoints in every call, and 3.4.0 to 3.4.27 send a URL in calls to
+//! a specific node. RFC 9113 (section 8.3.1) forbids such values, and `h2` resets the stream. This module rewrites them
+//! to valid values, which is safe because the server does not use the authority of these calls.
 //!
-//! | file | does |
+//! | file | purpose |
 //! |---|---|
-//! | `reader` | reads a stream, and keeps what can't be judged yet |
-//! | `frames` | finds the blocks of headers between HTTP/2's other frames |
-//! | `authority` | finds the `:authority` in a block, and makes it valid |
-//! | `huffman` | HPACK's code for text |
+//! | `reader` | reads a stream and buffers incomplete header blocks |
+//! | `frames` | finds the header blocks among the HTTP/2 frames |
+//! | `authority` | finds the `:authority` in a block and makes it valid |
+//! | `huffman` | implements the HPACK Huffman code |
 //!
-//! Invariant: no byte is added or taken away, and a value keeps its length when decoded too, so that the tables
-//! of both sides evict the same entries. What isn't understood passes as it is, for `h2` to refuse.
+//! Invariant: no byte is added or removed, and a value also keeps its decoded length, so the dynamic tables on both
+//! sides evict the same entries. Input that cannot be parsed passes through unchanged, for `h2` to reject.
 
 mod authority;
 mod frames;

@@ -1,4 +1,4 @@
-//! Reading from a stream, with what must wait for more.
+//! Reads from a stream and buffers incomplete header blocks.
 
 use std::io;
 use std::pin::Pin;
@@ -8,16 +8,16 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 use super::frames::Frames;
 
-/// Read at once while headers wait for their end.
+/// The read size while a header block is incomplete.
 const CHUNK_BYTES: usize = 4 << 10;
 
-/// One connection's way in.
+/// The read side of one connection.
 #[derive(Debug)]
 pub(crate) struct Reader {
     frames: Frames,
-    /// The bytes that were read and haven't gone on: usually nothing.
+    /// The bytes that were read but not yet forwarded. Usually empty.
     held: Vec<u8>,
-    /// So much of it may go on.
+    /// The number of bytes of `held` that may be forwarded.
     ready: usize,
 }
 
@@ -30,12 +30,12 @@ impl Reader {
         }
     }
 
-    /// Whether the client speaks HTTP/2, as far as it has spoken.
+    /// Whether the client's input so far is HTTP/2.
     pub(crate) fn is_http2(&self) -> bool {
         self.frames.are_followed()
     }
 
-    /// As the stream's own `poll_read`, with valid headers.
+    /// Reads like the stream's own `poll_read`, but repairs headers.
     pub(crate) fn poll_read(
         &mut self,
         stream: &mut (impl AsyncRead + Unpin),
@@ -53,7 +53,7 @@ impl Reader {
                 return Poll::Ready(Ok(()));
             }
         }
-        // Nothing in `out` would mean that the stream has ended.
+        // Keep reading, because returning with `out` empty would signal EOF.
         while self.ready == 0 {
             let mut chunk = [0; CHUNK_BYTES];
             let mut chunk = ReadBuf::new(&mut chunk);

@@ -1,14 +1,14 @@
-//! Barriers: a single one holds all that wait until it is opened; a double one lets a number of parties begin
-//! together, and end together.
+//! Barriers. A single barrier blocks all waiters until it is opened. A double barrier lets a number of parties start
+//! together and finish together.
 //!
 //! ```text
-//!  /@barrier/name/closed        of a single one, while it is closed
-//!  /@barrier/name/in/party      of a double one: who has entered
-//!  /@barrier/name/ready         of a double one: enough have, until all have left
+//!  /@barrier/name/closed        single barrier: exists while it is closed
+//!  /@barrier/name/in/party      double barrier: one key per party that has entered
+//!  /@barrier/name/ready         double barrier: exists from when enough parties have entered until all have left
 //! ```
 //!
-//! Whether they have begun is one key, so all agree on it, also if one of them leaves at that moment. Who came last
-//! of those that are in writes it, and who came before if that one has gone.
+//! The single `ready` key decides whether a round has started, so all parties agree even if one leaves at that moment.
+//! The last party to enter writes it; if that party is gone, its predecessor does.
 
 use std::time::Duration;
 
@@ -24,52 +24,52 @@ use tokio::time::{Instant, interval_at, timeout_at};
 use super::directory;
 use super::mirror::Mirror;
 
-/// The kind of the directory.
+/// The `kind` segment of the recipe's directory.
 const KIND: &str = "barrier";
-/// Parties of a double barrier.
+/// The maximum number of parties of a double barrier.
 pub const PARTIES_MAX: usize = 10_000;
 
-/// A reason not to pass a barrier.
+/// The error of a barrier operation.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The store gave up.
+    /// The store request failed.
     #[error(transparent)]
     Store(#[from] caucus_router::Error),
-    /// It stayed as it was for as long as the caller waited.
+    /// The wait timed out.
     #[error("{0}")]
     Late(&'static str),
-    /// The lease of who waited has ended.
-    #[error("the lease has ended")]
+    /// The waiter's lease expired or was revoked.
+    #[error("the lease has expired or was revoked")]
     Lost,
-    /// Others have begun already, and not all of them have left.
-    #[error("others have begun already, and not all of them have left")]
+    /// A round has already started, and not all of its parties have left.
+    #[error("a round has already started, and not all of its parties have left")]
     Begun,
-    /// No party stands under this key and token.
-    #[error("no party stands under this key and token")]
+    /// No party has this key and token.
+    #[error("no party has this key and token")]
     NotIn,
 }
 
-/// A party that is in.
+/// A party that has entered a double barrier.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entered {
-    /// Its key.
+    /// The party's key.
     pub key: Bytes,
     /// The key's create revision.
     pub token: u64,
-    /// The lease that keeps it.
+    /// The lease that the key is attached to.
     pub lease: u64,
     /// The store's revision.
     pub revision: Revision,
 }
 
-/// A barrier as it is.
+/// The current state of a barrier.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BarrierStatus {
-    /// A single one that holds.
+    /// Whether the single barrier is closed.
     pub closed: bool,
-    /// A double one whose parties have begun.
+    /// Whether the double barrier's round has started.
     pub ready: bool,
-    /// The parties that are in.
+    /// The number of parties that have entered.
     pub parties: usize,
 }
 
@@ -79,7 +79,7 @@ fn inside(barrier: &str, rest: &str) -> Bytes {
     key.into()
 }
 
-/// Closes a single barrier; nothing is changed if it is.
+/// Closes a single barrier. Does nothing if it is already closed.
 pub async fn close(
     router: &Frontend,
     barrier: &str,
@@ -92,7 +92,7 @@ pub async fn close(
     Ok(router.execute(steps, name, deadline).await?.store)
 }
 
-/// Opens a single barrier: all that wait go on.
+/// Opens a single barrier, which releases all waiters.
 pub async fn open(
     router: &Frontend,
     barrier: &str,
@@ -103,7 +103,7 @@ pub async fn open(
     Ok(router.execute(steps, name, deadline).await?.store)
 }
 
-/// The status of a barrier.
+/// Returns the status of a barrier.
 pub async fn show(
     router: &Frontend,
     barrier: &str,
@@ -148,8 +148,8 @@ pub async fn wait(
     Ok(mirror.revision())
 }
 
-/// Enters a double barrier and waits until so many parties have. Who gives up leaves again. The same name of a request
-/// enters once.
+/// Enters a double barrier and waits until `parties` have entered. A caller that gives up leaves again. Retries with
+/// the same idempotency key enter only once.
 pub async fn enter(
     router: &Frontend,
     barrier: &str,
@@ -170,7 +170,7 @@ pub async fn enter(
         .if_created(&ready, 0)
         .grant(lease, ttl_s)
         .put(&key, put(lease));
-    // Before, as a name is used once.
+    // Clean up a finished round first, because the idempotency key allows only one attempt to enter.
     let steps = TxnBuilder::new().read(&ready);
     let mut begun = router.execute(steps, None, deadline).await?;
     if begun.record(0).is_some() {
@@ -183,7 +183,7 @@ pub async fn enter(
     let mut party = Party {
         router: router.clone(),
         lease,
-        // Another try may wait for the same one: its time ends it if none does.
+        // A retry may be waiting on the same entry. If none is, the lease expires.
         stays: name.is_some(),
     };
     let others = (&place, parties, ttl_s);
@@ -197,7 +197,7 @@ pub async fn enter(
     })
 }
 
-/// Nobody is in any more: the next round may begin. Whether that was so.
+/// Resets the barrier for the next round if all parties have left. Returns whether they had.
 async fn clear_up(
     router: &Frontend,
     barrier: &str,
@@ -208,7 +208,7 @@ async fn clear_up(
     Ok(router.execute(steps, None, deadline).await?.held)
 }
 
-/// A party that leaves unless it stays.
+/// A guard that revokes the party's lease on drop, unless `stays` is set.
 struct Party {
     router: Frontend,
     lease: u64,
@@ -221,7 +221,7 @@ impl Drop for Party {
             let (router, lease) = (self.router.clone(), self.lease);
             tokio::spawn(async move {
                 let deadline = Instant::now() + router.options().timeout;
-                // If this fails, its time ends it.
+                // If this fails, the lease expires.
                 _ = router.revoke(lease, deadline).await;
             });
         }
@@ -278,7 +278,7 @@ impl Party {
     }
 }
 
-/// Leaves a double barrier and waits until all others have.
+/// Leaves a double barrier and waits until all other parties have left.
 pub async fn leave(
     router: &Frontend,
     barrier: &str,
@@ -307,15 +307,15 @@ pub async fn leave(
     if !done.held || done.problem.is_some() {
         return Err(Error::NotIn);
     }
-    // Who has entered since belongs to the next round, which begins when all of this one have left: the others may
-    // have seen that before.
+    // A party that entered later belongs to the next round. That round can already have started, if others saw this one
+    // finish first.
     let left = done.revision.0;
     let mut mirror = Mirror::open(router, &parties, deadline).await?;
     let is_of_round = |record: &caucus_api::shard::Record| record.create_revision < left;
     while mirror.keys().values().any(is_of_round) {
         match timeout_at(until, mirror.next()).await {
             Ok(changed) => _ = changed?,
-            Err(_) => return Err(Error::Late("others are still in")),
+            Err(_) => return Err(Error::Late("other parties have not left yet")),
         }
     }
     clear_up(router, barrier, deadline).await?;

@@ -1,4 +1,4 @@
-//! The difference of two versions.
+//! Computes the diff between two versions.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -13,39 +13,39 @@ use tokio::time::{Instant, timeout_at};
 use super::Error;
 use crate::Written;
 
-/// Comparing takes a processor: others must not wait for it. Only so many at a time.
+/// The maximum number of concurrent diffs. Diffing is CPU-bound and must not starve other requests.
 const AT_A_TIME: usize = 1;
-/// After this time values are compared less thoroughly: the difference is true then, but not the smallest.
+/// The time budget of a text diff. After it, the diff is still correct but may not be minimal.
 const THOROUGH_FOR: Duration = Duration::from_millis(500);
-/// Bytes of a difference in JSON, about: a small value may have long names many times.
+/// The approximate maximum size of a JSON diff. Even a small value can repeat a long name in many pointers.
 const BYTES_MAX: usize = 4 << 20;
 
 static TURNS: Semaphore = Semaphore::const_new(AT_A_TIME);
 
-/// The difference of two values.
+/// The diff between two values.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Difference {
-    /// Of JSON: by JSON pointers (RFC 6901), in their order; `None` where there is nothing.
+    /// A JSON diff, ordered by JSON pointer (RFC 6901). `None` marks an absent value.
     Json {
-        /// The places, with the values before and after.
+        /// The changed locations, with their old and new values.
         changes: Vec<JsonChange>,
-        /// There are more: they would be too large together.
+        /// Whether the diff was truncated at the size limit.
         more: bool,
     },
-    /// Of text: a unified diff; empty if they are the same.
+    /// A unified text diff, which is empty if the values are equal.
     Text(String),
-    /// Of bytes: whether they are the same.
+    /// Whether two binary values are equal.
     Bytes(bool),
 }
 
-/// A place in JSON, what was there and what is there.
+/// A JSON pointer with the old and the new value at that location.
 pub type JsonChange = (String, Option<Written>, Option<Written>);
 
 /// Compares two versions of a value.
 ///
 /// # Errors
 ///
-/// [`Error::TooSlow`] if it can't begin, or isn't done, in time.
+/// [`Error::TooSlow`] if the diff does not start or finish before the deadline.
 pub async fn compare(
     from: Option<Record>,
     to: Option<Record>,
@@ -79,7 +79,7 @@ fn difference(from: Option<&Record>, to: Option<&Record>) -> Difference {
     }
 }
 
-/// Of what is JSON on both sides.
+/// Returns a JSON diff, or `None` if either value is not JSON.
 fn json_difference(from: Option<&Record>, to: Option<&Record>) -> Option<Difference> {
     let (from, to) = (read(from)?, read(to)?);
     let mut found = Found::default();
@@ -90,7 +90,7 @@ fn json_difference(from: Option<&Record>, to: Option<&Record>) -> Option<Differe
     })
 }
 
-/// The JSON of a record, if there is one; `None`: it is something else.
+/// Returns a record's JSON: `Some(None)` if there is no record, and `None` if the value is not JSON.
 fn read(record: Option<&Record>) -> Option<Option<&RawValue>> {
     let Some(record) = record else {
         return Some(None);
@@ -98,7 +98,7 @@ fn read(record: Option<&Record>) -> Option<Option<&RawValue>> {
     if !record.content_type.contains("json") {
         return None;
     }
-    // Read whole once: it is nested no deeper than can be followed.
+    // Parse the value fully once, which bounds its nesting depth for the recursive diff.
     serde_json::from_slice::<Value>(&record.value).ok()?;
     serde_json::from_slice(&record.value).ok().map(Some)
 }
@@ -109,22 +109,22 @@ struct Found {
     bytes: usize,
 }
 
-/// The parts of a JSON value.
+/// One level of a JSON value.
 enum Parts<'a> {
     Object(BTreeMap<String, &'a RawValue>),
     List(Vec<&'a RawValue>),
-    /// A text, or a number as it is written: `1.10` isn't `1.1`, and long ones differ in their last digit.
+    /// A scalar. Numbers are compared as written, so `1.10` differs from `1.1` and long numbers keep every digit.
     One(Cow<'a, str>),
 }
 
 impl Parts<'_> {
-    /// Of JSON that was read before: it can be read again.
+    /// Splits JSON that has already been validated, so parsing cannot fail.
     fn of(json: &RawValue) -> Parts<'_> {
         let text = json.get();
         match text.as_bytes().first() {
             Some(b'{') => Parts::Object(serde_json::from_str(text).unwrap_or_default()),
             Some(b'[') => Parts::List(serde_json::from_str(text).unwrap_or_default()),
-            // With its quotes, so that "1" isn't 1.
+            // Keep the quotes, so that "1" differs from 1.
             Some(b'"') => {
                 let read: String = serde_json::from_str(text).unwrap_or_default();
                 Parts::One(format!("\"{read}\"").into())
@@ -134,7 +134,7 @@ impl Parts<'_> {
     }
 }
 
-/// `at`: the pointer to what is compared; as it was when this returns.
+/// Compares two values recursively. `at` is their JSON pointer and is restored before returning.
 fn json(at: &mut String, from: Option<&RawValue>, to: Option<&RawValue>, found: &mut Found) {
     if found.bytes > BYTES_MAX {
         return;
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn json_is_compared_by_its_parts() {
+    fn json_is_compared_structurally() {
         let from = record(
             "application/json",
             r#"{"a": 1, "b": [1, 2], "c/d": {"e": 1}}"#,
@@ -224,7 +224,7 @@ mod tests {
         let before = value("1.10", "12345678901234567890123");
         let after = value("1.1", "12345678901234567890124");
         let Difference::Json { changes, .. } = difference(Some(&before), Some(&after)) else {
-            panic!("it is JSON");
+            panic!("expected a JSON diff");
         };
         let id = (
             "/id".to_owned(),
@@ -246,7 +246,7 @@ mod tests {
             record("text/plain", "a\nx\nc\n"),
         );
         let Difference::Text(diff) = difference(Some(&from), Some(&to)) else {
-            panic!("it is text");
+            panic!("expected a text diff");
         };
         assert!(diff.contains("-b\n+x\n"), "{diff}");
         let same = difference(Some(&from), Some(&from));
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn large_differences_are_cut() {
+    fn large_diffs_are_truncated() {
         let name = "n".repeat(100_000);
         let numbers = |begin: u32| (begin..begin + 100).collect::<Vec<u32>>();
         let value = |begin| {
@@ -273,7 +273,7 @@ mod tests {
         };
         let Difference::Json { changes, more } = difference(Some(&value(0)), Some(&value(1000)))
         else {
-            panic!("it is JSON");
+            panic!("expected a JSON diff");
         };
         assert!(more && !changes.is_empty() && changes.len() < 100);
     }
@@ -285,7 +285,7 @@ mod tests {
             record("text/plain", &(0..40_000).map(line).collect::<String>())
         };
         let Difference::Text(text) = difference(Some(&lines(0)), Some(&lines(1 << 40))) else {
-            panic!("it is text");
+            panic!("expected a text diff");
         };
         assert_eq!(text.lines().filter(|l| l.starts_with('-')).count(), 40_000);
     }

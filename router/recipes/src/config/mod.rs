@@ -1,19 +1,19 @@
-//! The configuration centre: values by path, each with the versions that it had.
+//! Versioned configuration: values by path, each with its version history.
 //!
 //! ```text
-//!  /@config/namespace/v/path           the value as it is
-//!  /@config/namespace/v/path,          its newest version: number, author, comment, time
-//!  /@config/namespace/h/path,version   the value that a version set
-//!  /@config/namespace/m/path,version   who set it, and why
-//!  /@config/namespace/p                how many versions are kept, and how long
-//!  /@config/namespace/r/request        what a request with an idempotency key has published
-//!  /@config/namespace/a/time,request   when that was
+//!  /@config/namespace/v/path           the current value
+//!  /@config/namespace/v/path,          the latest version's metadata: number, author, comment, time
+//!  /@config/namespace/h/path,version   the value of a version
+//!  /@config/namespace/m/path,version   the metadata of a version
+//!  /@config/namespace/p                the retention policy
+//!  /@config/namespace/r/request        the result of a request with an idempotency key
+//!  /@config/namespace/a/time,request   an index of those requests by time
 //! ```
 //!
-//! The comma stands for a zero byte, which no path has: what is known of a path follows it at once. All that a
-//! publication changes is changed by one transaction, also over namespaces. Versions are counted 1, 2, 3 for each
-//! path, for ever: a path that was deleted goes on counting. They are live keys, so that the store may forget its
-//! own history (compaction) without theirs; what the limits let go is removed by the publications.
+//! The comma stands for a zero byte, which no path contains, so a path's metadata sorts directly after its value. A
+//! publication is one transaction, even across namespaces. Versions are numbered 1, 2, 3 per path and never restart,
+//! even after a deletion. They are stored as live keys, so they survive compaction of the store. Publications remove
+//! the versions that exceed the retention policy.
 
 mod diff;
 mod path;
@@ -31,58 +31,58 @@ pub use self::stored::{Meta, Policy};
 pub(crate) use self::turns::Turns;
 pub use self::watch::{Change, Watch};
 
-/// The kind of the directory.
+/// The `kind` segment of the recipe's directory.
 const KIND: &str = "config";
 
-/// A reason to publish or find nothing.
+/// The error of a configuration operation.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The store gave up.
+    /// The store request failed.
     #[error(transparent)]
     Store(#[from] caucus_router::Error),
-    /// There is no value.
+    /// The path has no value.
     #[error("there is no value at `{0}`")]
     NotFound(String),
-    /// Not kept any more.
-    #[error("version {version} of `{path}` isn't kept any more: the oldest is {oldest}")]
+    /// The version is no longer retained.
+    #[error("version {version} of `{path}` is no longer retained: the oldest is {oldest}")]
     VersionGone {
-        /// Of what.
+        /// The path.
         path: String,
-        /// The version that was asked for.
+        /// The requested version.
         version: u64,
-        /// The oldest that is kept.
+        /// The oldest retained version.
         oldest: u64,
     },
-    /// There never was such a version.
+    /// The version does not exist yet.
     #[error("`{path}` has no version {version} yet: the newest is {newest}")]
     NoVersion {
-        /// Of what.
+        /// The path.
         path: String,
-        /// The version that was asked for.
+        /// The requested version.
         version: u64,
-        /// The newest there is.
+        /// The latest version.
         newest: u64,
     },
-    /// It isn't at the version that the caller expected.
+    /// The path is not at the expected version.
     #[error("`{path}` is at version {found}")]
     OtherVersion {
-        /// Of what.
+        /// The path.
         path: String,
-        /// The version as it is.
+        /// The current version.
         found: u64,
     },
-    /// Others have published the same again and again.
-    #[error("others publish the same paths at the same time: there was no turn left")]
+    /// Concurrent publications of the same paths conflicted until the deadline.
+    #[error("timed out because of concurrent publications of the same paths")]
     Contended,
-    /// There is too much of it for one answer.
-    #[error("an effective configuration has at most {entries} values of {bytes} bytes in all")]
+    /// The effective configuration is too large for one response.
+    #[error("an effective configuration is limited to {entries} values and {bytes} bytes in total")]
     TooLarge {
-        /// The values that it may have.
+        /// The maximum number of values.
         entries: usize,
-        /// The size that they may have together.
+        /// The maximum total size in bytes.
         bytes: usize,
     },
-    /// Two versions are too large to be compared now.
-    #[error("the versions couldn't be compared in time")]
+    /// The diff did not finish before the deadline.
+    #[error("timed out comparing the versions")]
     TooSlow,
 }

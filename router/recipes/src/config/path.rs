@@ -1,4 +1,4 @@
-//! Paths of configuration, and where their keys are.
+//! Configuration paths and their key layout.
 
 use std::fmt;
 
@@ -8,23 +8,23 @@ use caucus_api::range::prefix_end;
 use super::KIND;
 use crate::directory;
 
-/// The longest path, in bytes.
+/// The maximum path length in bytes.
 const PATH_BYTES_MAX: usize = 1024;
-/// The place of values.
+/// The key prefix of current values within a namespace.
 const VALUES: &str = "v/";
 
-/// The publication of a named request in a namespace.
+/// Returns the key of the idempotency record of a request in a namespace.
 pub(super) fn request(namespace: &str, name: &str) -> Bytes {
     let directory = directory(KIND, namespace);
     Bytes::from([&directory[..], b"r/", name.as_bytes()].concat())
 }
 
-/// The publications of requests, in their order: what all these keys begin with.
+/// Returns the prefix of the time index of idempotency records.
 pub(super) fn requests(namespace: &str) -> Bytes {
     Bytes::from([&directory(KIND, namespace)[..], b"a/"].concat())
 }
 
-/// The publication of a request, by its time in ms of Unix time.
+/// Returns a request's key in the time index. `time_ms` is Unix time in milliseconds.
 pub(super) fn request_at(namespace: &str, time_ms: u64, name: &str) -> Bytes {
     let key = [
         &requests(namespace)[..],
@@ -34,24 +34,24 @@ pub(super) fn request_at(namespace: &str, time_ms: u64, name: &str) -> Bytes {
     key.into()
 }
 
-/// The contents of a key of [`request_at`].
+/// Decodes a key built by [`request_at`].
 pub(super) fn read_request_at(namespace: &str, key: &[u8]) -> Option<(u64, String)> {
     let rest = std::str::from_utf8(key.strip_prefix(&requests(namespace)[..])?).ok()?;
     let (time_ms, name) = rest.split_at_checked(16)?;
     Some((u64::from_str_radix(time_ms, 16).ok()?, name.to_owned()))
 }
 
-/// `namespace/segment/…`. The namespace is a directory of its own, so all of it is in one group.
+/// A path of the form `namespace/segment/…`. Each namespace has its own directory, and therefore lives in one group.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Path {
     namespace: String,
-    /// Without the namespace; empty where the namespace as a whole is meant.
+    /// The path without the namespace; empty for the namespace as a whole.
     rest: String,
 }
 
 impl Path {
-    /// Reads a path; `None`: a segment is empty, a character is a control character, or it is too long. A `/` at the
-    /// end means all below it.
+    /// Parses a path. Returns `None` if it has an empty segment or a control character, or is too long. A trailing `/`
+    /// selects everything under the path.
     pub fn parse(text: &str) -> Option<Path> {
         let whole = text.strip_suffix('/').unwrap_or(text);
         let fits = !whole.is_empty()
@@ -66,17 +66,17 @@ impl Path {
         })
     }
 
-    /// The namespace.
+    /// Returns the namespace.
     pub fn namespace(&self) -> &str {
         &self.namespace
     }
 
-    /// Whether it names a value, and not a namespace or all below something.
+    /// Whether the path names a value rather than a namespace or a prefix.
     pub fn is_value(&self) -> bool {
         !self.rest.is_empty() && !self.rest.ends_with('/')
     }
 
-    /// All below it, if it doesn't say so itself.
+    /// Converts the path into a prefix, unless it already is one.
     #[must_use]
     pub fn as_prefix(mut self) -> Path {
         if self.is_value() {
@@ -92,17 +92,17 @@ impl Path {
         key.into()
     }
 
-    /// The place of the value.
+    /// Returns the key of the current value.
     pub(super) fn value(&self) -> Bytes {
         self.at(VALUES)
     }
 
-    /// The place of its newest version.
+    /// Returns the key of the latest version's metadata.
     pub(super) fn newest(&self) -> Bytes {
         self.versions(VALUES)
     }
 
-    /// The keys of the value and its newest version, or of all that are below.
+    /// Returns the key range of the value and its metadata, or of all values under a prefix.
     pub(super) fn span(&self) -> (Bytes, Bytes) {
         let start = self.value();
         let end = match self.is_value() {
@@ -112,15 +112,15 @@ impl Path {
         (start, end)
     }
 
-    /// The first key that belongs to a later path.
+    /// Returns the first key that belongs to a later path.
     pub(super) fn after(&self) -> Bytes {
         Bytes::from([&self.value()[..], &[1]].concat())
     }
 
-    /// The beginning of every key of a version.
+    /// Returns the common prefix of the path's version keys.
     pub(super) fn versions(&self, what: &str) -> Bytes {
         let mut key = self.at(what).to_vec();
-        // No path holds it, so no path's versions are among another's.
+        // No path contains a zero byte, so the versions of different paths never interleave.
         key.push(0);
         key.into()
     }
@@ -131,7 +131,7 @@ impl Path {
         key.into()
     }
 
-    /// The path of a key of a value, or of what is known of its newest version; and whether it is the latter.
+    /// Decodes the key of a value or of its latest metadata. The flag is true for metadata.
     pub(super) fn of_key(namespace: &str, key: &[u8]) -> Option<(Path, bool)> {
         let rest = key.strip_prefix(&directory(KIND, namespace)[..])?;
         let rest = rest.strip_prefix(VALUES.as_bytes())?;
@@ -147,7 +147,7 @@ impl Path {
         Some((path, is_newest))
     }
 
-    /// Whether it is below another, or is it.
+    /// Whether the path equals `prefix` or is under it.
     pub fn is_in(&self, prefix: &Path) -> bool {
         let below = match prefix.is_value() {
             true => self.rest == prefix.rest,
@@ -156,7 +156,7 @@ impl Path {
         below && self.namespace == prefix.namespace
     }
 
-    /// The rest after a prefix.
+    /// Returns the part of the path after `prefix`.
     pub(super) fn below(&self, prefix: &Path) -> String {
         let rest = self.rest.strip_prefix(&prefix.rest[..]);
         rest.unwrap_or(&self.rest).to_owned()
@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_are_in_the_order_of_their_times() {
+    fn request_keys_sort_by_time() {
         let at = request_at("ns", 0x1234, "name");
         assert_eq!(
             read_request_at("ns", &at),
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_have_segments() {
+    fn paths_are_parsed_and_mapped_to_keys() {
         for (text, is_value) in [
             ("a/b", true),
             ("a/b/c", true),

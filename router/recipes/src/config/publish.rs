@@ -1,4 +1,4 @@
-//! To publish: all of it at one revision, or nothing.
+//! Publishes changes atomically, at one revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,33 +17,33 @@ use super::stored::{Meta, Policy, Request};
 use super::{Error, read};
 use crate::State;
 
-/// Versions that one publication lets go of each path: more than it adds, so that a limit that was lowered is
-/// reached. As many requests are forgotten.
+/// The maximum number of old versions that one publication removes per path, and of expired idempotency records per
+/// namespace. It exceeds the one version added, so a lowered limit is eventually reached.
 const TRIMMED_MAX: u64 = 4;
-/// The time for which a request is known by its name, at least: as elsewhere in the store.
+/// The minimum retention of an idempotency key, the same as elsewhere in the store.
 const NAME_LIFE: Duration = Duration::from_secs(3600);
-/// The first pause when somebody else has published the same; each next one is twice as long.
+/// The initial backoff after a conflict. It doubles with each retry.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
-/// The longest pause.
+/// The maximum backoff.
 const PAUSE_MAX: Duration = Duration::from_millis(64);
 
-/// A change of a path.
+/// A change to one path.
 #[derive(Debug, Clone)]
 pub enum Edit {
-    /// It gets this value, with this media type.
+    /// Sets the value and its media type.
     Set(Bytes, String),
-    /// Its value is removed.
+    /// Deletes the value.
     Delete,
-    /// It becomes what a version was: gets its value, or is removed as it was by that version.
+    /// Restores a version: sets its value, or deletes the value if that version was a deletion.
     Rollback(u64),
 }
 
-/// At which version a path must be; 0: it must have no value.
+/// A precondition on a path's version. Version 0 means that the path has no value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Expect {
-    /// One of these.
+    /// The version must be one of these.
     Is(Vec<u64>),
-    /// None of these.
+    /// The version must be none of these.
     IsNot(Vec<u64>),
 }
 
@@ -56,14 +56,14 @@ impl Expect {
     }
 }
 
-/// Values that are published together.
+/// A set of changes that are published atomically.
 #[derive(Debug, Clone, Default)]
 pub struct Publication {
     /// The author.
     pub author: String,
-    /// The reason.
+    /// The reason for the publication.
     pub comment: String,
-    /// The changes, each path once; with the version at which it must be, if that matters.
+    /// The changes, at most one per path, each with an optional precondition.
     pub edits: Vec<(Path, Edit, Option<Expect>)>,
 }
 
@@ -74,25 +74,25 @@ impl Publication {
     }
 }
 
-/// A publication.
+/// The result of a publication.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Published {
-    /// Each path with its new version, as they were asked for.
+    /// Each path with its new version, in request order.
     pub versions: Vec<(Path, u64)>,
-    /// Its revision.
+    /// The revision of the publication.
     pub revision: Revision,
 }
 
-/// A path as it is before.
+/// The state of a path before the publication.
 struct Before {
-    /// Its newest version and that record's revision; 0: it has none.
+    /// The latest version's metadata. `revision` is that record's revision, or 0 if there is none.
     newest: Option<Meta>,
     revision: u64,
-    /// Whether it has a value.
+    /// Whether the path has a value.
     has_value: bool,
-    /// The version to go back to, with its value.
+    /// The rollback target, with its value.
     back: Option<(Meta, Option<Record>)>,
-    /// Its oldest versions.
+    /// The oldest retained versions.
     oldest: Vec<Meta>,
 }
 
@@ -102,23 +102,23 @@ impl Before {
     }
 }
 
-/// The state of a namespace before.
+/// The state of a namespace before the publication.
 struct Space {
     policy: Policy,
-    /// The publication of a request of this name.
+    /// The idempotency record for this request's key, if any.
     requested: Option<Record>,
-    /// The oldest requests that are known: when, and their names.
+    /// The time and key of the oldest idempotency records.
     requests: Vec<(u64, String)>,
 }
 
-/// All that must be known of what is published, as of one revision.
+/// The state that a publication depends on, read at one revision.
 struct Known {
     paths: Vec<Before>,
     spaces: BTreeMap<String, Space>,
 }
 
-/// The publication of this very request before. It is looked for in the state and not in what groups remember of
-/// requests: each attempt is another transaction, as it depends on what is there.
+/// Returns the result of an earlier execution of this request. It uses the recipe's own records rather than the groups'
+/// deduplication, because each attempt builds a different transaction from the current state.
 fn published_before(
     publication: &Publication,
     name: Option<IdempotencyKey>,
@@ -146,7 +146,7 @@ fn published_before(
     Ok(published)
 }
 
-/// Publishes. The same name of a request publishes once.
+/// Publishes the changes, at most once per idempotency key.
 pub async fn publish(
     router: &Frontend,
     publication: &Publication,
@@ -177,7 +177,7 @@ pub async fn publish(
                 revision: done.revision,
             });
         }
-        // Those who met must not meet again: each waits for another time.
+        // Add jitter, so that conflicting publishers do not collide again.
         let dice = xxh3_64(&(done.store.0 ^ time_ms.rotate_left(32)).to_be_bytes());
         let pause_now = pause.mul_f64(0.5 + (dice % 1024) as f64 / 1024.0);
         if Instant::now() + pause_now >= deadline {
@@ -188,9 +188,9 @@ pub async fn publish(
     }
 }
 
-/// Reads of each path.
+/// The number of reads per path.
 const READS_OF_PATH: usize = 5;
-/// Reads of each namespace.
+/// The number of reads per namespace.
 const READS_OF_SPACE: usize = 3;
 
 async fn look(
@@ -308,7 +308,7 @@ fn check(path: &Path, edit: &Edit, expect: Option<&Expect>, before: &Before) -> 
     }
 }
 
-/// The steps that publish all of it, if nothing of it has changed since it was looked at.
+/// Builds the transaction that applies the publication if no path has changed since it was read.
 fn write(
     publication: &Publication,
     name: Option<IdempotencyKey>,
@@ -347,7 +347,7 @@ fn write(
     steps
 }
 
-/// The steps that let go of versions that the policy doesn't keep, and the oldest that is kept.
+/// Adds the operations that remove versions beyond the retention policy, and returns the oldest retained version.
 fn trim(
     mut steps: TxnBuilder,
     path: &Path,
@@ -358,7 +358,7 @@ fn trim(
     let version = before.version() + 1;
     let mut oldest = before.newest.as_ref().map_or(1, |meta| meta.oldest);
     for (at, old) in before.oldest.iter().enumerate() {
-        // Replaced by the next one, or now.
+        // The version was replaced by the next one, or is being replaced by this publication.
         let replaced = before
             .oldest
             .get(at + 1)
@@ -378,7 +378,7 @@ fn trim(
     (steps, oldest)
 }
 
-/// The steps that publish one path.
+/// Adds the operations that publish one path.
 fn write_path(
     steps: TxnBuilder,
     path: &Path,
@@ -423,7 +423,7 @@ fn write_path(
         .put(&path.newest(), meta.put())
 }
 
-/// Says what is kept of the versions in a namespace.
+/// Sets the retention policy of a namespace.
 pub async fn set_policy(
     router: &Frontend,
     namespace: &str,

@@ -1,4 +1,4 @@
-//! Published values, of now and before.
+//! Reads current values and past versions.
 
 use std::collections::BTreeMap;
 
@@ -16,41 +16,41 @@ use super::stored::{Meta, Policy};
 use super::{Error, KIND};
 use crate::directory;
 
-/// Values of an effective configuration.
+/// The maximum number of values in an effective configuration.
 const EFFECTIVE_MAX: usize = PAGE_KEYS_MAX;
-/// Bytes of an effective configuration.
+/// The maximum size of an effective configuration.
 const EFFECTIVE_BYTES_MAX: usize = 16 << 20;
-/// A page has no more values once it has so many bytes.
+/// The size at which a page ends early.
 const LIST_BYTES_MAX: usize = 4 << 20;
 
-/// A value as it is.
+/// A current value.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Entry {
-    /// Its path.
+    /// The path.
     pub path: Path,
     /// The value with its media type.
     pub record: Record,
-    /// Its newest version; `None` where somebody has written the key without publishing.
+    /// The latest version's metadata; `None` if the key was written directly rather than published.
     pub meta: Option<Meta>,
 }
 
 /// A page of values.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Listed {
-    /// In the order of their paths.
+    /// The values, in path order.
     pub entries: Vec<Entry>,
-    /// Whether there are more.
+    /// Whether more values follow.
     pub more: bool,
-    /// As of when.
+    /// The revision of the read.
     pub revision: Revision,
 }
 
-/// A version that is kept.
+/// A retained version.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Version {
-    /// Its author and time.
+    /// The version's metadata.
     pub meta: Meta,
-    /// The value; `None`: it was removed.
+    /// The value; `None` if the version is a deletion.
     pub record: Option<Record>,
 }
 
@@ -58,7 +58,7 @@ pub(super) fn policy_key(namespace: &str) -> Bytes {
     Bytes::from([&directory(KIND, namespace)[..], b"p"].concat())
 }
 
-/// The reason that a version isn't there.
+/// Returns the error for a missing version.
 pub(super) fn missing(path: &Path, version: u64, newest: Option<&Meta>) -> Error {
     let path = path.to_string();
     match newest {
@@ -113,7 +113,7 @@ pub async fn version(
     Ok((found, done.store))
 }
 
-/// The versions below one (0: all), newest first; whether there are more.
+/// Returns the versions below `before` (0 for all), newest first, and whether there are more.
 pub async fn history(
     router: &Frontend,
     path: &Path,
@@ -125,7 +125,7 @@ pub async fn history(
     let mut done = router.execute(steps, None, deadline).await?;
     let newest = done.record(0).as_ref().and_then(Meta::read);
     let newest = newest.ok_or_else(|| Error::NotFound(path.to_string()))?;
-    // Each version that is kept has its key, so where a page begins can be told.
+    // Retained versions are contiguous, so the start of the page can be computed.
     let end = match before {
         0 => newest.version + 1,
         before => before.min(newest.version + 1),
@@ -145,7 +145,7 @@ pub async fn history(
     Ok((versions.collect(), more, done.store))
 }
 
-/// The policy for versions in a namespace.
+/// Returns the retention policy of a namespace.
 pub async fn policy(
     router: &Frontend,
     namespace: &str,
@@ -156,8 +156,8 @@ pub async fn policy(
     Ok(Policy::read(found.record.as_ref()))
 }
 
-/// The values below a path in ascending order, after one of them; or the value of a path. A page of `limit`, or less
-/// where they are large.
+/// Lists the values under a prefix in ascending order, starting after `after`, or the single value of a path. A page
+/// has up to `limit` values, and fewer if they are large.
 pub async fn list(
     router: &Frontend,
     prefix: &Path,
@@ -170,7 +170,7 @@ pub async fn list(
     let mut listing = Listing {
         start: after.map_or(start, Path::after),
         end,
-        // Each with what is known of its newest version, and one to see whether there are more.
+        // Two keys per value (the value and its metadata), plus one to detect further values.
         limit: (2 * limit + 1).min(PAGE_KEYS_MAX),
         revision,
         ..Listing::default()
@@ -188,14 +188,14 @@ pub async fn list(
             take_in(&mut entries, prefix.namespace(), &key, record);
         }
         let (cut, next) = (entries.len() > limit, page.next);
-        // Paths that were removed have versions too, so a page of keys may hold few values.
+        // Deleted paths still have metadata, so a page of keys may hold few values.
         match next {
             Some(next) if !cut && (bytes < LIST_BYTES_MAX || entries.len() < 2) => {
                 (listing.start, listing.revision) = (next, Some(page.revision));
             }
             next => {
                 if next.is_some() && !cut {
-                    // What is known of the last one may be on the next page.
+                    // The last value's metadata may be on the next page.
                     entries.pop();
                 }
                 entries.truncate(limit);
@@ -209,7 +209,7 @@ pub async fn list(
     }
 }
 
-/// Keys come in order: a value, and then what is known of its newest version.
+/// Adds a record to `entries`. Keys arrive in order: each value, then its metadata.
 fn take_in(entries: &mut Vec<Entry>, namespace: &str, key: &[u8], record: Record) {
     match Path::of_key(namespace, key) {
         Some((path, false)) => entries.push(Entry {
@@ -226,8 +226,7 @@ fn take_in(entries: &mut Vec<Entry>, namespace: &str, key: &[u8], record: Record
     }
 }
 
-/// The values that hold when layers lie over each other, the first at the bottom: for each name below them the
-/// value of the uppermost layer that has it. All as of one revision.
+/// Merges layers at one revision. For each name, the value in the last layer that has it wins.
 pub async fn effective(
     router: &Frontend,
     layers: &[Path],

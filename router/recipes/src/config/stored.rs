@@ -1,36 +1,36 @@
-//! Records of versions.
+//! The stored records of versions and policies.
 
 use caucus_api::shard::{Put, Record};
 use serde::{Deserialize, Serialize};
 
-/// Without a word about it.
+/// The default number of retained versions.
 const VERSIONS_DEFAULT: u64 = 100;
 
-/// A version of a value.
+/// The metadata of a version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meta {
-    /// Counts from 1, for ever.
+    /// The version number. It starts at 1 and never resets.
     pub version: u64,
-    /// The oldest version that is kept.
+    /// The oldest retained version.
     pub oldest: u64,
     /// The author.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub author: String,
-    /// The reason.
+    /// The reason for the publication.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub comment: String,
-    /// The time, in ms of Unix time, by the clock of a node.
+    /// The Unix time of the publication in milliseconds, by a node's clock.
     pub time_ms: u64,
-    /// It removed the value.
+    /// Whether this version deleted the value.
     #[serde(default)]
     pub deleted: bool,
 }
 
-/// The publication of a named request.
+/// The idempotency record of a publication.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Request {
     pub(super) fingerprint: u64,
-    /// The version of each path, in the order in which the request names them.
+    /// The version of each path, in request order.
     pub(super) versions: Vec<u64>,
 }
 
@@ -44,14 +44,14 @@ impl Request {
     }
 }
 
-/// The versions that are kept in a namespace.
+/// The version retention policy of a namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Policy {
-    /// So many versions of each path, the newest one included.
+    /// The maximum number of versions per path, including the latest.
     #[serde(default = "versions_default")]
     pub versions_max: u64,
-    /// Versions that were replaced this long ago are let go.
+    /// Versions that were replaced more than this many seconds ago are removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub age_seconds_max: Option<u64>,
 }
@@ -92,7 +92,7 @@ impl Policy {
 
 fn put(stored: &impl Serialize) -> Put {
     Put {
-        // It can be written: it has no maps.
+        // Serialization cannot fail, because the records contain no maps.
         value: serde_json::to_vec(stored).unwrap_or_default().into(),
         content_type: "application/json".to_owned(),
         ..Put::default()

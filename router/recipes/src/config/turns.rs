@@ -1,5 +1,5 @@
-//! Publishers of the same path wait for each other, as far as they come by the same router. Those of other routers
-//! they meet in the store, where one of them begins anew: that alone would leave many with nothing but attempts.
+//! Serializes publications of the same path within one router. Publications through different routers conflict in the
+//! store and retry, but retries alone would starve many publishers under contention.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -10,13 +10,13 @@ use super::path::Path;
 
 type Turn = Arc<tokio::sync::Mutex<()>>;
 
-/// The paths that are being published; as many as there are publications.
+/// One lock for each path that is being published.
 #[derive(Debug, Default)]
 pub(crate) struct Turns {
     paths: Mutex<HashMap<Path, Turn>>,
 }
 
-/// The turn of one publication, until it is dropped.
+/// Holds a publication's path locks until dropped.
 #[derive(Debug)]
 pub(super) struct Taken<'t> {
     turns: &'t Turns,
@@ -26,17 +26,17 @@ pub(super) struct Taken<'t> {
 
 impl Turns {
     fn lock(&self) -> MutexGuard<'_, HashMap<Path, Turn>> {
-        self.paths.lock().expect("no panic under this lock")
+        self.paths.lock().expect("the mutex is not poisoned")
     }
 
-    /// Waits until nobody else publishes any of them.
+    /// Waits for the locks of all paths.
     pub(super) async fn take<'t>(&'t self, paths: impl Iterator<Item = &'t Path>) -> Taken<'t> {
         let mut taken = Taken {
             turns: self,
             paths: paths.collect(),
             guards: Vec::new(),
         };
-        // All take them in the same order, so none waits for one that waits for it.
+        // Lock in sorted order to avoid deadlocks.
         taken.paths.sort_unstable();
         for at in 0..taken.paths.len() {
             let turn = Arc::clone(self.lock().entry(taken.paths[at].clone()).or_default());
@@ -51,7 +51,7 @@ impl Drop for Taken<'_> {
         self.guards.clear();
         let mut paths = self.turns.lock();
         for path in &self.paths {
-            // Nobody has it or waits for it: they get it under the lock that is held.
+            // The lock has no holder or waiter, and cannot gain one while the map is locked.
             if paths
                 .get(*path)
                 .is_some_and(|turn| Arc::strong_count(turn) == 1)
@@ -69,13 +69,13 @@ mod tests {
     use std::task::{Context, Waker};
 
     #[test]
-    fn one_after_the_other_and_nothing_is_left() {
+    fn publications_of_a_path_are_serialized_and_locks_are_freed() {
         let turns = Turns::default();
         let path = |text| Path::parse(text).expect("a path");
         let (a, b, c) = (path("ns/a"), path("ns/b"), path("ns/c"));
         let mut first = pin!(turns.take([&b, &a].into_iter()));
         let Some(first) = poll_once(first.as_mut()) else {
-            panic!("nobody else publishes");
+            panic!("uncontended locks must be acquired immediately");
         };
         let mut other = pin!(turns.take([&c].into_iter()));
         assert!(poll_once(other.as_mut()).is_some());

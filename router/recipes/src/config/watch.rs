@@ -1,4 +1,4 @@
-//! Publications below a path, as they come.
+//! Watches the publications under a path.
 
 use std::collections::BTreeMap;
 
@@ -11,23 +11,23 @@ use super::path::Path;
 use super::stored::Meta;
 use crate::Changes;
 
-/// The change of a path by a publication.
+/// The change that a publication made to a path.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Change {
-    /// Its value since then; `None`: it was removed.
+    /// The new value; `None` if it was deleted.
     pub record: Option<Record>,
-    /// The version; `None` where somebody has written the key without publishing.
+    /// The version's metadata; `None` if the key was written directly rather than published.
     pub meta: Option<Meta>,
 }
 
-/// The publications that change a value, or any below a path.
+/// A watch on the publications of one value, or of all values under a prefix.
 pub struct Watch {
     namespace: String,
     changes: Changes,
 }
 
 impl Watch {
-    /// Begins after a revision.
+    /// Starts watching after a revision.
     pub async fn open(
         router: &Frontend,
         path: &Path,
@@ -41,7 +41,7 @@ impl Watch {
         })
     }
 
-    /// The next publication, in the order of the paths. Can be cancelled without loss.
+    /// Returns the next publication's changes, in path order. Cancel safe.
     pub async fn next(
         &mut self,
     ) -> Result<(BTreeMap<Path, Change>, Revision), caucus_router::Error> {

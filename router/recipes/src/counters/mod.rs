@@ -1,8 +1,8 @@
-//! Counters and sequences: a decimal integer that is added to.
+//! Counters and sequences, stored as decimal integers.
 //!
-//! A sequence is a counter of which numbers are taken: one at a time without gaps, or a block for speed,
-//! whose rest is lost with whoever took it. No number is given twice: an addition that is tried again
-//! is the same one.
+//! A sequence is a counter from which numbers are allocated, either one at a time without gaps or in blocks for
+//! throughput. The unused rest of a block is lost if its client fails. No number is allocated twice, and a retried
+//! addition is deduplicated.
 
 use bytes::Bytes;
 use caucus_access::Frontend;
@@ -16,31 +16,31 @@ use tokio::time::Instant;
 
 use super::directory;
 
-/// The kind of the directory.
+/// The `kind` segment of the recipe's directory.
 const KIND: &str = "counter";
 
-/// A counter at a revision.
+/// The state of a counter at a revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Count {
-    /// Its value; 0 if it was never counted.
+    /// The value, or 0 if the counter does not exist.
     pub value: i64,
-    /// The revision of its last change; 0: there is none.
+    /// The revision of the last change, or 0 if there is none.
     pub changed: Revision,
-    /// The store's revision at which this was so.
+    /// The store's revision at which the value was current.
     pub revision: Revision,
 }
 
-/// A reason not to change a counter.
+/// The error of a counter operation.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The store gave up.
+    /// The store request failed.
     #[error(transparent)]
     Store(#[from] caucus_router::Error),
-    /// The sum doesn't fit 64 bits.
-    #[error("the sum would not be a signed 64-bit number")]
+    /// The sum overflows 64 bits.
+    #[error("the sum overflows a signed 64-bit integer")]
     Overflow,
-    /// Somebody wrote something else at its key.
-    #[error("what stands at the counter's key is no number")]
+    /// The counter's key holds a value that is not an integer.
+    #[error("the value at the counter's key is not an integer")]
     NotANumber,
 }
 
@@ -61,7 +61,7 @@ pub async fn read(router: &Frontend, name: &str, deadline: Instant) -> Result<Co
     })
 }
 
-/// Adds to a counter; the value after it.
+/// Adds to a counter and returns the new value.
 pub async fn add(
     router: &Frontend,
     counter: &str,
@@ -84,7 +84,7 @@ pub async fn add(
     })
 }
 
-/// Sets a counter, whatever it was.
+/// Sets a counter unconditionally.
 pub async fn set(
     router: &Frontend,
     counter: &str,
@@ -106,7 +106,7 @@ pub async fn set(
     })
 }
 
-/// Forgets a counter: it is 0 again.
+/// Deletes a counter, which resets it to 0.
 pub async fn remove(
     router: &Frontend,
     counter: &str,

@@ -1,8 +1,7 @@
-//! Elections: who came first leads, until it resigns or its lease ends.
+//! Leader elections. The first candidate leads until it resigns or its lease ends.
 //!
-//! A candidate is a key in the election's directory, attached to a lease; its value is what the leader
-//! proclaims. The [queue](super::queue) says who leads. The key's create revision is the term of its
-//! leadership, and its fencing token.
+//! A candidate is a key in the election's directory, attached to a lease, and its value is the leader's proclamation.
+//! The [queue](super::queue) determines the leader. The key's create revision is its term and its fencing token.
 
 mod observe;
 
@@ -22,20 +21,19 @@ use tokio::time::Instant;
 use super::directory;
 use super::queue::{Attempt, Ended, Entry, Held, Queue, Share, give_back};
 
-/// The kind of the directory.
+/// The `kind` segment of the recipe's directory.
 const KIND: &str = "election";
 
-/// A candidate's wishes.
+/// The parameters of a campaign.
 #[derive(Debug, Clone)]
 pub struct Candidacy {
-    /// The time that it leads without a sign of life, in seconds. With a lease, that one's time
-    /// counts.
+    /// The TTL in seconds. With `lease`, that lease's TTL applies instead.
     pub ttl_s: u64,
-    /// The time to wait; zero: not at all. `None`: as long as the caller does.
+    /// The maximum wait. Zero does not wait, and `None` waits until the caller cancels.
     pub wait: Option<Duration>,
-    /// Its proclamation.
+    /// The value to proclaim.
     pub value: Bytes,
-    /// The media type of that.
+    /// The value's media type.
     pub content_type: String,
     /// The caller's lease.
     pub lease: Option<u64>,
@@ -46,24 +44,24 @@ pub struct Candidacy {
 pub struct Leader {
     /// The candidate's key.
     pub key: Bytes,
-    /// Its record: the create revision is the token.
+    /// The candidate's record. Its create revision is the fencing token.
     pub record: Record,
 }
 
-/// A reason for a candidate not to lead, or for having no leader.
+/// The error of an election operation.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The store gave up.
+    /// The store request failed.
     #[error(transparent)]
     Store(#[from] caucus_router::Error),
     /// The candidacy ended without leadership.
     #[error(transparent)]
     Ended(Ended),
-    /// Not under this key and token.
-    #[error("no candidate stands under this key and token, or it does not lead")]
+    /// The key and token do not identify the leader or a candidate.
+    #[error("no candidate has this key and token, or the candidate is not the leader")]
     NotLeader,
-    /// There is no candidate.
-    #[error("nobody leads")]
+    /// The election has no candidates.
+    #[error("the election has no leader")]
     NoLeader,
 }
 
@@ -76,7 +74,7 @@ impl From<Ended> for Error {
     }
 }
 
-/// The queue of an election by its name.
+/// Returns the queue of an election.
 pub fn queue(election: &str) -> Queue {
     Queue {
         prefix: directory(KIND, election),
@@ -84,7 +82,7 @@ pub fn queue(election: &str) -> Queue {
     }
 }
 
-/// Becomes a candidate, and waits to lead. The same name of a request does so once.
+/// Becomes a candidate and waits for leadership. Retries with the same idempotency key campaign only once.
 pub async fn campaign(
     router: &Frontend,
     election: &str,
@@ -115,7 +113,7 @@ pub async fn campaign(
     Ok(attempt.keep(revision))
 }
 
-/// Changes what a leader proclaims.
+/// Updates the leader's value.
 pub async fn proclaim(
     router: &Frontend,
     election: &str,
@@ -127,7 +125,7 @@ pub async fn proclaim(
     let queue = queue(election);
     queue.lease(key).ok_or(Error::NotLeader)?;
     let leader = leader(router, &queue, deadline).await?;
-    // Once it leads it does so as long as its key is there.
+    // A leader stays the leader as long as its key exists.
     let leads = leader
         .0
         .is_some_and(|leader| leader.key == *key && leader.record.create_revision == token);
@@ -144,7 +142,7 @@ pub async fn proclaim(
     }
 }
 
-/// Gives leadership back, or a candidacy up.
+/// Gives up leadership or a candidacy.
 pub async fn resign(
     router: &Frontend,
     election: &str,
@@ -158,7 +156,7 @@ pub async fn resign(
     given.ok_or(Error::NotLeader)
 }
 
-/// All candidates, the leader first, and the revision at which that was so.
+/// Returns all candidates, leader first, with the revision of the read.
 pub async fn show(
     router: &Frontend,
     election: &str,
@@ -167,7 +165,7 @@ pub async fn show(
     Ok(first(router, &queue(election), 0, deadline).await?)
 }
 
-/// The leader.
+/// Returns the current leader, if any.
 pub async fn leader(
     router: &Frontend,
     queue: &Queue,

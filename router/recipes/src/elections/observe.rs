@@ -1,4 +1,4 @@
-//! The leader, as it changes.
+//! Observes leader changes.
 
 use bytes::Bytes;
 use caucus_access::Frontend;
@@ -10,15 +10,15 @@ use tokio::time::Instant;
 use super::{Leader, Queue};
 use crate::Mirror;
 
-/// Tells who leads and what it proclaims: first as it is, then each change, in order and none missing.
+/// Reports the current leader and its value, then every change in order.
 pub struct Observer {
     mirror: Mirror,
-    /// The leader that was told last: create revision and revision of the leader, 0 for none.
+    /// The create and mod revisions of the last reported leader, or zeros for none.
     told: (u64, u64),
 }
 
 impl Observer {
-    /// Observes an election by its name.
+    /// Observes the election with this name.
     pub async fn of(
         router: &Frontend,
         election: &str,
@@ -39,12 +39,12 @@ impl Observer {
         })
     }
 
-    /// Whether somebody leads who wasn't told of.
+    /// Whether the current leader or its value has not been reported yet.
     pub fn has_news(&self) -> bool {
         self.mark() != self.told
     }
 
-    /// The next that is to be told; `None` as leader: nobody leads. Can be cancelled without loss.
+    /// Returns the next change, with `None` if there is no leader. Cancel safe.
     pub async fn next(&mut self) -> Result<(Revision, Option<Leader>), Error> {
         while !self.has_news() {
             self.mirror.next().await?;

@@ -1,4 +1,4 @@
-//! To take a lock: into the queue, and wait there.
+//! Acquires a lock by joining its queue and waiting.
 
 use caucus_access::Frontend;
 use caucus_api::shard::Item;
@@ -9,7 +9,7 @@ use super::entry::{self, Entry};
 use super::{Ask, Error, Held};
 use crate::queue::{self, Attempt};
 
-/// Takes a lock of a name, or waits for it. The same name of a request takes it once.
+/// Acquires a lock, waiting if necessary. Retries with the same idempotency key acquire it only once.
 pub async fn acquire(
     router: &Frontend,
     lock: &str,
@@ -39,7 +39,8 @@ pub async fn acquire(
     Ok(attempt.keep(revision))
 }
 
-/// `mine`: what the attempt's own entry says. A lease has one in each lock, which isn't taken again as another kind.
+/// Checks that the requested kind is compatible with the queue. `mine` is the value of the attempt's own entry: a lease
+/// has one entry per lock and cannot reacquire it as another kind.
 fn check_kinds(mine: &[u8], items: &[Item], ask: &Ask) -> Result<(), Error> {
     let mine = Entry::parse(mine).map(|entry| entry.kind);
     let other = mine.filter(|kind| *kind != ask.kind).or_else(|| {

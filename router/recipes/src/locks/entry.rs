@@ -7,28 +7,28 @@ use super::{Ask, KIND};
 use crate::directory;
 use crate::queue::{Queue, Share};
 
-/// Permits of a semaphore.
+/// The maximum number of permits of a semaphore.
 pub const PERMITS_MAX: u32 = 1_000_000;
 
 /// A kind of lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "lowercase")]
 pub enum Kind {
-    /// One at a time.
+    /// One holder at a time.
     Mutex,
-    /// Any number of readers at a time, and no writer.
+    /// Any number of readers, and no writer.
     Read,
-    /// One writer, and no reader.
+    /// One writer, and no readers.
     Write,
-    /// So many at a time.
+    /// A limited number of concurrent holders.
     Semaphore {
-        /// Their number.
+        /// The maximum number of holders.
         permits: u32,
     },
 }
 
 impl Kind {
-    /// Whether the two can use a lock at the same time.
+    /// Whether the two kinds may be in the same lock's queue.
     pub(super) fn agrees(self, other: Kind) -> bool {
         match (self, other) {
             (Kind::Read | Kind::Write, Kind::Read | Kind::Write) => true,
@@ -36,7 +36,7 @@ impl Kind {
         }
     }
 
-    /// In words.
+    /// Returns the kind's name for error messages.
     pub(super) fn name(self) -> String {
         match self {
             Kind::Mutex => "mutex".to_owned(),
@@ -54,7 +54,7 @@ pub(super) struct Entry {
     pub(super) kind: Kind,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) owner: String,
-    /// The time that it is held without a sign of life.
+    /// The TTL in seconds.
     pub(super) ttl: u64,
     #[serde(default)]
     pub(super) delay: u64,
@@ -70,7 +70,7 @@ impl Entry {
         }
     }
 
-    /// The entry in a record; `None`: somebody else has written there.
+    /// Decodes a record. Returns `None` if the key was not written by this recipe.
     pub(super) fn read(record: &Record) -> Option<Entry> {
         Entry::parse(&record.value)
     }
@@ -81,7 +81,7 @@ impl Entry {
 
     pub(super) fn put(&self, lease: u64) -> Put {
         Put {
-            // It can be written: it has no maps.
+            // Serialization cannot fail, because the entry contains no maps.
             value: serde_json::to_vec(self).unwrap_or_default().into(),
             content_type: "application/json".to_owned(),
             lease,
@@ -90,7 +90,7 @@ impl Entry {
     }
 }
 
-/// The share that an entry asks for. What can't be read stands in the way of all.
+/// Returns an entry's sharing mode. An entry that cannot be decoded is exclusive.
 fn share(record: &Record) -> Share {
     match Entry::read(record).map(|entry| entry.kind) {
         Some(Kind::Read) => Share::Together,
@@ -99,7 +99,7 @@ fn share(record: &Record) -> Share {
     }
 }
 
-/// The queue of a lock.
+/// Returns the queue of a lock.
 pub(super) fn queue(name: &str) -> Queue {
     Queue {
         prefix: directory(KIND, name),

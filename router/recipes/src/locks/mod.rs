@@ -1,12 +1,12 @@
-//! Locks: mutexes, read/write locks and semaphores, strictly first come, first served.
+//! Locks: mutexes, read/write locks and semaphores, all strictly FIFO.
 //!
-//! An attempt is a key in the lock's directory that holds what it asks for, attached to a lease; the [queue]
-//! says whose turn it is. The key's create revision is the *fencing token*: it rises with each holder of a name,
-//! for ever. Whoever checks it where the work is done is safe from holders that believe too long that they hold;
-//! nobody else is (guarantees.md §10).
+//! An attempt is a key in the lock's directory, attached to a lease, whose value describes the request. The [queue]
+//! determines the holders. The key's create revision is the *fencing token*, which increases with every holder of a
+//! lock. Only a resource that checks the token is safe from a holder that has not noticed losing the lock
+//! (guarantees.md §10).
 //!
-//! Unless the caller brings a lease, one is granted with the attempt, at home beside it: so to take a lock that
-//! is free is one entry of one group's log, and to release it another one.
+//! Unless the caller supplies a lease, the attempt grants one in the same group. Acquiring a free lock is therefore one
+//! log entry in one group, and releasing it is another.
 //!
 //! [queue]: super::queue
 
@@ -26,53 +26,52 @@ pub use super::queue::Held;
 
 use super::queue::Ended;
 
-/// The kind of the directory.
+/// The `kind` segment of the recipe's directory.
 const KIND: &str = "lock";
 
-/// The wishes for a lock.
+/// The parameters for acquiring a lock.
 #[derive(Debug, Clone)]
 pub struct Ask {
-    /// Its kind.
+    /// The kind of lock.
     pub kind: Kind,
-    /// The time that it is held without a sign of life, in seconds. With a lease, that one's time
-    /// counts.
+    /// The TTL in seconds. With `lease`, that lease's TTL applies instead.
     pub ttl_s: u64,
-    /// After so long without a sign of life it is given to the next only after so many more seconds.
+    /// The lock delay: the seconds after the TTL expires before the next waiter gets the lock.
     pub delay_s: u64,
-    /// The time to wait for it; zero: not at all.
+    /// The maximum wait. Zero does not wait.
     pub wait: Duration,
-    /// A note about who holds it.
+    /// A description of the holder.
     pub owner: String,
     /// The caller's lease.
     pub lease: Option<u64>,
 }
 
-/// A reason for a lock not to be held, or not released.
+/// The error of a lock operation.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The store gave up.
+    /// The store request failed.
     #[error(transparent)]
     Store(#[from] caucus_router::Error),
-    /// Others hold it, and went on to as long as the caller waited.
-    #[error("the lock is held, and {ahead} are before you")]
+    /// Other clients held the lock for the caller's entire wait.
+    #[error("the lock is held by another client; {ahead} ahead in the queue")]
     NotAcquired {
-        /// The attempts that came before.
+        /// The number of earlier attempts.
         ahead: usize,
     },
-    /// The lease of the attempt ended, or somebody removed it.
-    #[error("the lease of the attempt has ended, or it was removed")]
+    /// The attempt's lease ended, or its key was deleted.
+    #[error("the attempt's lease has ended, or its key was deleted")]
     Lost,
-    /// There is no such lease.
+    /// The lease does not exist.
     #[error("there is no such lease")]
     LeaseNotFound,
-    /// Those who use a lock at the same time must agree on what it is.
-    #[error("the lock is in use as another kind, or with another number of permits: {used}")]
+    /// Concurrent users of a lock must agree on its kind.
+    #[error("the lock is in use as a different kind or with a different number of permits: {used}")]
     OtherKind {
-        /// The kind that it is used as.
+        /// The kind in use.
         used: String,
     },
-    /// Nobody holds it under this key and token.
-    #[error("no attempt stands under this key and token")]
+    /// No attempt holds the lock with this key and token.
+    #[error("the lock is not held with this key and token")]
     NotHeld,
 }
 

@@ -1,4 +1,4 @@
-//! To give a lock back, or to take it from somebody.
+//! Releases, force-releases and checks locks.
 
 use bytes::Bytes;
 use caucus_access::Frontend;
@@ -10,8 +10,8 @@ use super::Error;
 use super::entry;
 use crate::queue::give_back;
 
-/// Gives back what is held, or leaves the queue. The lease that was granted with it ends with it, and with that
-/// all keys that were attached to it since.
+/// Releases a lock or leaves its queue. A lease that was granted with the attempt is revoked, which deletes any other
+/// keys attached to it.
 pub async fn release(
     router: &Frontend,
     lock: &str,
@@ -26,7 +26,7 @@ pub async fn release(
     given.ok_or(Error::NotHeld)
 }
 
-/// Removes the attempt of a lease, whoever holds it; for operators.
+/// Forcibly removes a lease's attempt, regardless of its owner. Intended for operators.
 pub async fn force(
     router: &Frontend,
     lock: &str,
@@ -40,7 +40,7 @@ pub async fn force(
     release(router, lock, &attempt.key, attempt.token, None, deadline).await
 }
 
-/// Whether an attempt stands, and it is its turn.
+/// Checks that the attempt exists and holds the lock.
 pub async fn check(
     router: &Frontend,
     lock: &str,

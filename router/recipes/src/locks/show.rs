@@ -1,4 +1,4 @@
-//! The holders of a lock, and those who wait for it.
+//! Lists the holders and waiters of a lock.
 
 use bytes::Bytes;
 use caucus_access::Frontend;
@@ -15,21 +15,21 @@ use crate::queue::Line;
 /// An attempt in a lock's queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attempt {
-    /// Its key.
+    /// The attempt's key.
     pub key: Bytes,
-    /// Its create revision: the fencing token.
+    /// The key's create revision, which is the fencing token.
     pub token: u64,
-    /// The lease that keeps it.
+    /// The lease that the key is attached to.
     pub lease: u64,
-    /// The kind that it asks for; `None`: somebody else has written there.
+    /// The requested kind; `None` if the key was not written by this recipe.
     pub kind: Option<Kind>,
-    /// Its owner.
+    /// The description of the holder.
     pub owner: String,
-    /// It is its turn.
+    /// Whether the attempt holds the lock.
     pub holds: bool,
 }
 
-/// All attempts, in order, and the revision at which that was so.
+/// Returns all attempts in order, with the revision of the read.
 pub async fn show(
     router: &Frontend,
     lock: &str,

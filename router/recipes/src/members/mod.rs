@@ -1,8 +1,8 @@
-//! Members of somebody's own cluster: each with metadata, under a lease, in the order in which they joined. What
-//! ZooKeeper's ephemeral sequential nodes are used for.
+//! Group membership for client applications: members with metadata, each under a lease, in join order. It serves the
+//! same purpose as ZooKeeper's ephemeral sequential znodes.
 //!
-//! A member is a key in the group's directory. The key's create revision says who came before whom: whoever is
-//! first can be the leader, and each has a number that no other member ever had.
+//! A member is a key in the group's directory. Its create revision is a unique number that orders the members, so the
+//! first member can act as the leader.
 
 use bytes::Bytes;
 use caucus_access::Frontend;
@@ -18,18 +18,17 @@ use tokio::time::Instant;
 use super::queue::give_back;
 use super::{Mirror, Written, directory};
 
-/// The kind of the directory.
+/// The `kind` segment of the recipe's directory.
 const KIND: &str = "member";
 
-/// A member that joins.
+/// The parameters for joining a group.
 #[derive(Debug, Clone)]
 pub struct Joining {
-    /// Its id; `None`: the lease's.
+    /// The member ID; `None` uses the lease ID.
     pub id: Option<String>,
-    /// Its metadata, for others.
+    /// The metadata, visible to other clients.
     pub metadata: Written,
-    /// The time that it is a member without a sign of life, in seconds. With a lease, that one's time
-    /// counts.
+    /// The TTL in seconds. With `lease`, that lease's TTL applies instead.
     pub ttl_s: u64,
     /// The caller's lease.
     pub lease: Option<u64>,
@@ -38,32 +37,32 @@ pub struct Joining {
 /// A member.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Member {
-    /// Its id.
+    /// The member ID.
     pub id: String,
-    /// Its metadata, for others.
+    /// The metadata, visible to other clients.
     pub metadata: Written,
-    /// The lease that keeps it.
+    /// The lease that the member's key is attached to.
     pub lease: u64,
-    /// The revision at which it joined: its number, higher than that of all who joined before.
+    /// The revision at which the member joined, which is higher than that of all earlier members.
     pub joined: u64,
-    /// The revision at which its metadata changed last.
+    /// The revision of the last metadata change.
     pub changed: u64,
 }
 
-/// A reason not to join, leave or change.
+/// The error of a membership operation.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The store gave up.
+    /// The store request failed.
     #[error(transparent)]
     Store(#[from] caucus_router::Error),
-    /// There is no such lease.
+    /// The lease does not exist.
     #[error("there is no such lease")]
     LeaseNotFound,
-    /// A member has this id.
-    #[error("a member with this id is there already")]
+    /// A member with this ID exists.
+    #[error("a member with this id already exists")]
     Exists,
-    /// There is no such member, or it isn't the one that was meant.
-    #[error("there is no such member, or it joined at another time")]
+    /// The member does not exist, or its `joined` revision does not match.
+    #[error("there is no such member, or it joined at a different revision")]
     NotFound,
 }
 
@@ -71,7 +70,7 @@ pub enum Error {
 #[derive(Serialize, Deserialize)]
 struct Stored {
     metadata: Written,
-    /// The lease ends with the membership.
+    /// Whether the lease is revoked when the member leaves.
     own_lease: bool,
 }
 
@@ -87,7 +86,7 @@ fn put(metadata: &Written, own_lease: bool, lease: u64) -> Put {
         own_lease,
     };
     Put {
-        // It can be written: it came as JSON.
+        // Serialization cannot fail, because the metadata is valid JSON.
         value: serde_json::to_vec(&stored).unwrap_or_default().into(),
         content_type: "application/json".to_owned(),
         lease,
@@ -107,7 +106,7 @@ fn read(group: &str, key: &[u8], record: &Record) -> Option<Member> {
     })
 }
 
-/// Joins. The same name of a request joins once.
+/// Joins a group, at most once per idempotency key.
 pub async fn join(
     router: &Frontend,
     group: &str,
@@ -153,7 +152,7 @@ pub async fn join(
     Ok((member, done.store))
 }
 
-/// Changes what others shall know of a member. `joined`: which one with this id; `None`: whichever there is.
+/// Updates a member's metadata. If `joined` is set, the member must have joined at that revision.
 pub async fn change(
     router: &Frontend,
     group: &str,
@@ -177,7 +176,7 @@ pub async fn change(
     }
 }
 
-/// Leaves. `joined` as of [`change`].
+/// Removes a member. `joined` is as for [`change`].
 pub async fn leave(
     router: &Frontend,
     group: &str,
@@ -195,8 +194,8 @@ pub async fn leave(
     given.ok_or(Error::NotFound)
 }
 
-/// The revision at which an earlier try of a request about a member was executed that isn't there any more. What is
-/// remembered of a name is answered as of then, when the member was there.
+/// Handles a retry for a member that no longer exists, and returns the revision at which the original request was
+/// executed. A deduplicated transaction is evaluated at its original revision, when the member still existed.
 async fn executed_before(
     router: &Frontend,
     key: &Bytes,
@@ -219,7 +218,7 @@ async fn executed_before(
     }
 }
 
-/// The record of the member that is meant, and whether its lease is its own; `None`: it isn't there.
+/// Returns the matching member's record and whether it owns its lease, or `None` if there is no such member.
 async fn find(
     router: &Frontend,
     key: &Bytes,
@@ -238,7 +237,7 @@ async fn find(
     Ok(Some((record, own)))
 }
 
-/// All members in the order in which they joined, and the revision at which that was so.
+/// Returns all members in join order, with the revision of the read.
 pub async fn list(
     router: &Frontend,
     group: &str,
@@ -256,25 +255,25 @@ pub async fn list(
     Ok((members.collect(), done.store))
 }
 
-/// The members as they come, change and go.
+/// A watch on the members of a group.
 pub struct Watch {
     group: String,
     mirror: Mirror,
 }
 
-/// A change of a member.
+/// A membership change.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event {
-    /// It has joined.
+    /// The member joined.
     Joined(Member),
-    /// Its metadata have changed.
+    /// The member's metadata changed.
     Changed(Member),
-    /// It has left, or its lease has ended.
+    /// The member left, or its lease ended.
     Left(Member),
 }
 
 impl Watch {
-    /// Begins with the members as they are.
+    /// Loads the current members and starts watching.
     pub async fn open(
         router: &Frontend,
         group: &str,
@@ -286,7 +285,7 @@ impl Watch {
         })
     }
 
-    /// The members, in the order in which they joined.
+    /// Returns the members in join order.
     pub fn members(&self) -> Vec<Member> {
         let keys = self.mirror.keys().iter();
         let members = keys.filter_map(|(key, record)| read(&self.group, key, record));
@@ -295,12 +294,12 @@ impl Watch {
         members
     }
 
-    /// Up to where.
+    /// Returns the revision up to which changes have been applied.
     pub fn revision(&self) -> Revision {
         self.mirror.revision()
     }
 
-    /// The next changes. Can be cancelled without loss.
+    /// Returns the changes of the next revision. Cancel safe.
     pub async fn next(&mut self) -> Result<Vec<Event>, caucus_router::Error> {
         let events = self.mirror.next().await?;
         let read = |key: &[u8], record: &Option<Record>| read(&self.group, key, record.as_ref()?);

@@ -1,4 +1,4 @@
-//! An attempt at a turn: into the queue with a key that a lease keeps, wait, and out again.
+//! The lifecycle of a queue entry: enqueue a key under a lease, wait, and leave.
 
 use std::time::Duration;
 
@@ -13,13 +13,14 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{Line, Queue, Seen, Turn};
 
-/// A lease is kept alive no more often than this while its owner waits.
+/// The minimum interval between a waiter's lease keepalives.
 const KEEP_ALIVE_MIN: Duration = Duration::from_millis(300);
 
-/// The format level from which on a queue is read by who answers alone ([`RangeRead::aside`]).
+/// The format level from which only the responding replica reads the queue ([`RangeRead::aside`]).
 const ASIDE_LEVEL: u32 = 5;
 
-/// Entries that are read where the queue is followed: one's own, and one of another to know what it is used for.
+/// The number of entries to read from a queue that is already followed: enough to see one other entry and check its
+/// kind.
 const SAMPLE: u64 = 2;
 
 /// An entry of a queue.
@@ -27,15 +28,16 @@ const SAMPLE: u64 = 2;
 pub struct Entry {
     /// The key of the entry.
     pub key: Bytes,
-    /// Names the lease.
+    /// The value to write, which names the lease.
     pub put: Put,
-    /// The lease is granted with the entry, for so many seconds, and ends with it.
+    /// If set, the lease is granted with this TTL together with the entry, and ends with it.
     pub grant_s: Option<u64>,
 }
 
-/// An attempt that isn't the caller's yet: whoever goes away before that leaves the queue, unless another request has
-/// found the attempt meanwhile. One that was found stays whatever becomes of this request: the one that made it may have
-/// been told that it has its turn.
+/// A queue entry that has not been handed to the caller yet.
+///
+/// Dropping it removes the entry, unless another request has since adopted it. A pre-existing entry is never removed,
+/// because the request that created it may already have reported it as held.
 #[derive(Debug)]
 pub struct Attempt {
     router: Frontend,
@@ -43,49 +45,49 @@ pub struct Attempt {
     pub key: Bytes,
     /// The create revision of its entry.
     pub created: u64,
-    /// Its revision as this request left it.
+    /// The entry's mod revision after this request's last write.
     modified: u64,
-    /// The text of the entry; of one that was there already, what it said then.
+    /// The entry's value. A pre-existing entry keeps its original value.
     pub value: Bytes,
     pub(crate) lease: u64,
     own_lease: bool,
-    /// It stood there before this request.
+    /// Whether the entry existed before this request.
     found: bool,
-    /// Named by the client, so it may be of an earlier try.
+    /// Whether the request has an idempotency key, so that the entry may come from an earlier try.
     named: bool,
-    /// It is the caller's, or has gone.
+    /// Whether cleanup is unnecessary because the entry belongs to the caller or is gone.
     done: bool,
 }
 
-/// A turn that is the caller's: a lock that is held, or the lead.
+/// A held lock or leadership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Held {
     /// The key of the entry.
     pub key: Bytes,
-    /// Its create revision: the fencing token.
+    /// The key's create revision, which is the fencing token.
     pub token: u64,
-    /// The lease that keeps it.
+    /// The lease that the key is attached to.
     pub lease: u64,
     /// The store's revision.
     pub revision: Revision,
 }
 
-/// A reason for an attempt to have no turn.
+/// The reason that an attempt did not become a holder.
 #[derive(Debug, thiserror::Error)]
 pub enum Ended {
-    /// The store gave up.
+    /// The store request failed.
     #[error(transparent)]
     Store(#[from] caucus_router::Error),
-    /// There is no such lease.
+    /// The lease does not exist.
     #[error("there is no such lease")]
     LeaseNotFound,
-    /// The lease of the attempt ended, or somebody removed it.
-    #[error("the lease of the attempt has ended, or it was removed")]
+    /// The attempt's lease ended, or its key was deleted.
+    #[error("the attempt's lease has ended, or its key was deleted")]
     Lost,
-    /// Others have it, and went on to as long as the caller waited.
-    #[error("others have it; {ahead} came before")]
+    /// The wait timed out.
+    #[error("held by another client; {ahead} ahead in the queue")]
     Late {
-        /// Their number.
+        /// The number of earlier attempts.
         ahead: usize,
     },
 }
@@ -102,16 +104,17 @@ impl Drop for Attempt {
         let own_lease = Some(self.lease).filter(|_| self.own_lease);
         tokio::spawn(async move {
             let deadline = Instant::now() + router.options().timeout;
-            // If this fails its lease ends it.
+            // If this fails, the entry is removed when its lease expires.
             _ = leave(&router, steps, own_lease, deadline).await;
         });
     }
 }
 
 impl Attempt {
-    /// Puts an entry into a queue, unless it is there already; and what of the queue has to be known. Who will
-    /// wait needs no more than its own entry where this router follows the queue: with all of it, many that wait
-    /// would read it as often as they are many. `at_once`: nobody will wait.
+    /// Adds an entry to a queue unless it exists, and returns it with a snapshot of the queue.
+    ///
+    /// If this router already follows the queue, a waiter reads only a sample, because a full read per waiter would be
+    /// quadratic. `at_once` means that the caller will not wait, which requires the full read.
     pub async fn enter(
         router: &Frontend,
         queue: &Queue,
@@ -137,7 +140,7 @@ impl Attempt {
             steps = steps.grant(lease, ttl_s);
         }
         let steps = steps.put(&key, put).read(&key).range(some.clone());
-        // Whoever made it doesn't remove it any more.
+        // Touch an existing entry, so that the request that created it no longer removes it.
         let steps = steps.otherwise().touch(&key).read(&key).range(some);
         let done = router.execute(steps, name, deadline);
         let mut done = done.await.map_err(no_lease)?;
@@ -146,7 +149,7 @@ impl Attempt {
             Some(ProblemKind::LeaseNotFound | ProblemKind::LeaseNotOpen) => {
                 return Err(Ended::LeaseNotFound);
             }
-            // The attempt of this very request, by an earlier try of the client, which has ended.
+            // An earlier try of this request created the attempt, which has since ended.
             Some(_) => return Err(Ended::Lost),
         }
         let at = 1 + usize::from(done.held && grant_s.is_some());
@@ -154,7 +157,7 @@ impl Attempt {
         let others = done.ranged(at + 1);
         let seen = Seen {
             revision: done.revision,
-            // It may have been too much to be told.
+            // The result may have been truncated.
             whole: whole && !others.more,
             items: others.items,
         };
@@ -176,8 +179,8 @@ impl Attempt {
         Ok((attempt, seen))
     }
 
-    /// Takes the entry over from an earlier request with the same idempotency key. That request may still be open on a frozen
-    /// node, and would remove the entry on noticing that its client has left, even if the entry holds the turn by then.
+    /// Adopts the entry of an earlier request with the same idempotency key. That request may still be open on a frozen
+    /// node, and would remove the entry on noticing that its client has left, even if the entry is a holder by then.
     async fn take_over(&mut self, deadline: Instant) -> Result<(), Ended> {
         // A failure here must not remove the entry: the earlier request may have returned it as held.
         self.done = true;
@@ -193,8 +196,8 @@ impl Attempt {
         Ok(())
     }
 
-    /// Waits for the attempt's turn and keeps its lease alive meanwhile. When this says that it has come, the
-    /// lease was alive then, or after. The store's revision.
+    /// Waits until the attempt is a holder, renewing its lease meanwhile, and returns the store's revision. On success,
+    /// the lease was alive at or after the time that the attempt became a holder.
     pub async fn wait(
         &mut self,
         queue: &Queue,
@@ -206,7 +209,7 @@ impl Attempt {
         let ahead = seen.as_ref().map(|seen| ahead(&seen.items, self.created));
         if let Some(seen) = &seen {
             if Line::of(queue.share, &seen.items).holds(self.created) {
-                // The lease may have ended since.
+                // The entry may come from an earlier request, and its lease may have ended since.
                 if self.named || self.found {
                     self.alive().await?;
                 }
@@ -217,7 +220,7 @@ impl Attempt {
             }
         }
         let mut waiting = super::wait_in(&self.router, queue, self.created, seen);
-        // How long the lease lives is known once it has been kept alive; until then, as if it were the shortest.
+        // The TTL is unknown until the first keepalive, so assume the shortest one.
         let mut due = Instant::now() + KEEP_ALIVE_MIN;
         let late = async {
             match until {
@@ -247,7 +250,7 @@ impl Attempt {
         }
     }
 
-    /// The attempts that came before, where that isn't known as those there are now.
+    /// Builds the timeout error. If the number of earlier attempts is unknown, reads the queue to count them.
     async fn late(&self, queue: &Queue, ahead: Option<usize>) -> Ended {
         if let Some(ahead) = ahead {
             return Ended::Late { ahead };
@@ -261,7 +264,7 @@ impl Attempt {
         }
     }
 
-    /// From now on it is the caller's, who is told of it as of `revision`.
+    /// Transfers ownership of the entry to the caller, reporting it as held at `revision`.
     pub fn keep(mut self, revision: Revision) -> Held {
         self.done = true;
         Held {
@@ -272,7 +275,7 @@ impl Attempt {
         }
     }
 
-    /// Shows that the attempt's lease is alive, and prolongs it.
+    /// Verifies and renews the attempt's lease, and returns its TTL.
     async fn alive(&mut self) -> Result<Duration, Ended> {
         let deadline = Instant::now() + self.router.options().timeout;
         match self.router.keep_alive(self.lease, deadline).await {
@@ -286,8 +289,8 @@ impl Attempt {
     }
 }
 
-/// Gives a turn back, or leaves the queue; `None`: nobody stood there. A lease that was granted with the entry
-/// ends with it, and with that all keys that were attached to it since.
+/// Releases a held entry or leaves the queue. Returns `None` if the entry does not exist. A lease that was granted with
+/// the entry is revoked, which deletes any other keys attached to it.
 pub(crate) async fn give_back(
     router: &Frontend,
     key: &Bytes,
@@ -303,7 +306,7 @@ pub(crate) async fn give_back(
     let done = router.execute(steps, name, deadline).await?;
     match done.problem {
         None => Ok(done.held.then_some(done.store)),
-        // Other keys are attached to it.
+        // The lease has other keys, so it must be revoked separately.
         Some(_) => {
             let steps = TxnBuilder::new().if_created(key, created).remove(key);
             leave(router, steps, own_lease, deadline).await
@@ -311,8 +314,8 @@ pub(crate) async fn give_back(
     }
 }
 
-/// Removes an attempt by these steps, and its lease if that is its own; the store's revision, or `None` if it isn't
-/// there as they want it.
+/// Removes an attempt with the given transaction, and revokes its own lease. Returns the store's revision, or `None` if
+/// the compares failed.
 async fn leave(
     router: &Frontend,
     steps: TxnBuilder,
@@ -326,7 +329,7 @@ async fn leave(
     Ok(done.held.then_some(done.store))
 }
 
-/// All of a queue.
+/// Reads the whole queue.
 async fn read(
     router: &Frontend,
     queue: &Queue,

@@ -1,4 +1,4 @@
-//! Follows a queue for all that wait in it.
+//! Follows a queue on behalf of all its waiters.
 
 use std::collections::HashMap;
 
@@ -16,20 +16,20 @@ use super::line::Line;
 use super::{Queue, Seen, Turn};
 use crate::State;
 
-/// The only watch of a follower.
+/// The ID of a follower's only watch.
 const WATCH: u64 = 0;
-/// Between two attempts to begin anew.
+/// The delay before a failed read or watch is retried.
 const AGAIN_AFTER: std::time::Duration = std::time::Duration::from_millis(100);
 
-/// An order to a follower.
+/// A message to a follower.
 #[derive(Debug)]
 pub(super) enum Command {
-    /// Somebody waits for the turn of an entry.
+    /// Registers a waiter for an entry.
     Wait {
         created: u64,
         tell: oneshot::Sender<Turn>,
     },
-    /// Nobody does any more.
+    /// Deregisters the cancelled waiters of an entry.
     Leave(u64),
 }
 
@@ -38,9 +38,9 @@ pub(super) struct Follower {
     queue: Queue,
     commands: mpsc::UnboundedReceiver<Command>,
     line: Line,
-    /// The line is as it was at this revision; 0: it hasn't been read.
+    /// The revision of `line`, or 0 if it has not been read.
     position: u64,
-    /// By entry: the same lease may be used to wait more than once.
+    /// The waiters of each entry. The same lease may wait more than once.
     waiting: HashMap<u64, Vec<oneshot::Sender<Turn>>>,
 }
 
@@ -64,7 +64,7 @@ impl Follower {
         }
     }
 
-    /// Until nobody waits any more.
+    /// Runs until there are no more waiters.
     pub(super) async fn run(mut self) {
         loop {
             while self.position == 0 && self.read_anew().await.is_err() {
@@ -82,7 +82,7 @@ impl Follower {
         }
     }
 
-    /// `false`: the watch has ended, or doesn't begin.
+    /// Watches the queue until there are no more waiters. Returns `false` if the watch fails to open or ends.
     async fn follow(&mut self) -> bool {
         let mut watches = self.router.watches();
         let spec = WatchSpec {
@@ -104,7 +104,7 @@ impl Follower {
             tokio::select! {
                 command = self.commands.recv() => match command {
                     Some(command) => self.take(command),
-                    // The registry holds a sender as long as this runs.
+                    // Unreachable in practice, because the registry holds a sender while the follower runs.
                     None => return true,
                 },
                 message = watches.next() => match message.update {
@@ -122,7 +122,7 @@ impl Follower {
         }
     }
 
-    /// The queue as it is now, whatever has happened in between.
+    /// Reloads the queue at the latest revision, and notifies the waiters whose entries are gone.
     async fn read_anew(&mut self) -> Result<(), Error> {
         let deadline = self.deadline();
         let revision = self.router.granted(deadline).await?;
@@ -188,7 +188,7 @@ impl Follower {
         }
     }
 
-    /// Whether this is the end: nobody has come in the last moment.
+    /// Deregisters the follower unless a command has just arrived. Returns whether the follower should stop.
     fn ends(&mut self) -> bool {
         let mut followed = State::of(&self.router).queues.lock();
         if !self.commands.is_empty() {
@@ -207,7 +207,7 @@ impl Follower {
     }
 }
 
-/// Tells those who still wait.
+/// Notifies the waiters that are still listening.
 fn tell(waits: Vec<oneshot::Sender<Turn>>, turn: Turn) {
     for tell in waits {
         _ = tell.send(turn);

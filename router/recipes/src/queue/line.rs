@@ -1,4 +1,4 @@
-//! A queue in memory. Pure.
+//! The in-memory state of a queue. This module does no I/O.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -7,17 +7,17 @@ use caucus_api::shard::{Item, Record};
 
 use super::Share;
 
-/// Entries in order.
+/// A queue's entries, ordered by create revision.
 #[derive(Debug)]
 pub(crate) struct Line {
     share: fn(&Record) -> Share,
     entries: BTreeMap<u64, Share>,
-    /// The revision at which each key was created.
+    /// The create revision of each key.
     created: HashMap<Bytes, u64>,
 }
 
 impl Line {
-    /// Nobody stands in it.
+    /// Creates an empty queue.
     pub(crate) fn new(share: fn(&Record) -> Share) -> Line {
         Line {
             share,
@@ -26,7 +26,7 @@ impl Line {
         }
     }
 
-    /// With these entries.
+    /// Creates a queue with these entries.
     pub(crate) fn of(share: fn(&Record) -> Share, items: &[Item]) -> Line {
         let mut line = Line::new(share);
         for item in items {
@@ -35,7 +35,7 @@ impl Line {
         line
     }
 
-    /// A key has changed; the entry that has gone with that.
+    /// Applies a change to a key, and returns the create revision of the entry that it removed, if any.
     pub(super) fn set(&mut self, key: &Bytes, record: Option<&Record>) -> Option<u64> {
         let now = record.map(|record| record.create_revision);
         let before = match now {
@@ -52,15 +52,15 @@ impl Line {
         gone
     }
 
-    /// Whether an entry stands in it.
+    /// Whether the queue contains the entry.
     pub(crate) fn has(&self, created: u64) -> bool {
         self.entries.contains_key(&created)
     }
 
-    /// Those whose turn it is, in order: as many from the front as can be at the same time.
+    /// Returns the holders in order: the longest prefix of the queue whose entries can hold concurrently.
     pub(crate) fn holders(&self) -> impl Iterator<Item = u64> + '_ {
         let mut before = 0_u32;
-        // The fewest places that any of them speaks of: who comes later can't make more of them.
+        // Use the lowest permit count so far, so that a later entry cannot raise the limit.
         let mut places = u32::MAX;
         let first = self.entries.values().next().copied();
         let holders = self.entries.iter().take_while(move |(_, share)| {
@@ -68,7 +68,7 @@ impl Line {
                 places = places.min(*of);
             }
             let fits = match (first, share) {
-                // Alone, whoever it is.
+                // The first entry always holds.
                 _ if before == 0 => true,
                 (Some(Share::Together), Share::Together) => true,
                 (Some(Share::Place { .. }), Share::Place { .. }) => before < places,
@@ -80,10 +80,10 @@ impl Line {
         holders.map(|(created, _)| *created)
     }
 
-    /// Whether it is an entry's turn.
+    /// Whether the entry is a holder.
     pub(crate) fn holds(&self, created: u64) -> bool {
         let mut holders = self.holders();
-        // They rise.
+        // Holders are in ascending order.
         holders.find(|holder| *holder >= created) == Some(created)
     }
 }
@@ -92,7 +92,7 @@ impl Line {
 mod tests {
     use super::*;
 
-    /// `w` alone, `r` together, a digit one of so many places.
+    /// Decodes `w` as exclusive, `r` as shared, and a digit as a semaphore's number of permits.
     fn share(record: &Record) -> Share {
         match record.value[0] {
             b'w' => Share::Alone,
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_hold_as_can_at_the_same_time() {
+    fn the_longest_compatible_prefix_holds() {
         for (text, holders) in [
             ("", 0),
             ("w", 1),
@@ -144,19 +144,19 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_goes_makes_room_for_the_next() {
+    fn removing_an_entry_promotes_the_next() {
         let mut line = line("wrrw");
         assert_eq!(line.set(&Bytes::from("k0"), None), Some(1));
         assert_eq!(line.holders().collect::<Vec<_>>(), [2, 3]);
         assert_eq!(line.set(&Bytes::from("k1"), None), Some(2));
-        // Deleted and written again: another entry, at the end.
+        // A deleted and recreated key is a new entry at the end.
         assert_eq!(
             line.set(&Bytes::from("k2"), Some(&record(9, b'r'))),
             Some(3)
         );
         assert_eq!(line.holders().collect::<Vec<_>>(), [4]);
         assert!(!line.has(3) && line.has(9));
-        // Written over: the same entry.
+        // An overwritten key is the same entry.
         assert_eq!(line.set(&Bytes::from("k2"), Some(&record(9, b'w'))), None);
         assert_eq!(line.set(&Bytes::from("unknown"), None), None);
         assert_eq!(line.set(&Bytes::from("k3"), None), Some(4));

@@ -1,15 +1,15 @@
-//! Queues: keys below a prefix, in the order in which they were created. Who is at the front has its turn.
+//! FIFO wait queues: the keys under a prefix, ordered by create revision. The entries at the front are the holders.
 //!
 //! ```text
 //!  create revision   7      9      12     15
-//!                  holds  waits  waits  waits ─▶ wait(15): told when all before it have gone
+//!                  holds  waits  waits  waits ─▶ wait(15): woken when all earlier entries are gone
 //! ```
 //!
-//! Locks and elections are queues. The order is strict: nobody overtakes, so once it is an entry's turn it stays
-//! so as long as the entry is there, and the create revision of who holds rises for ever (guarantees.md §10).
+//! Locks and elections are queues. No entry overtakes another, so a holder remains a holder as long as its entry
+//! exists, and the holders' create revisions always increase (guarantees.md §10).
 //!
-//! Each router follows a queue once, whoever waits in it: one watch, and a release wakes those alone whose turn
-//! it is. What is told is as of some revision; whether the entry is there still, its owner has to find out.
+//! Each router follows a queue with one watch, shared by all its waiters, and a release wakes only the new holders. A
+//! wakeup is valid as of some revision, so the waiter must verify that its entry still exists.
 
 mod attempt;
 mod follow;
@@ -30,40 +30,41 @@ use self::follow::{Command, Follower};
 pub(crate) use self::line::Line;
 use crate::State;
 
-/// The share that an entry asks for.
+/// The sharing mode of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Share {
-    /// Nobody else at the same time.
+    /// The entry must be the only holder.
     Alone,
-    /// Nobody but others like it.
+    /// The entry can hold together with other shared entries.
     Together,
-    /// One of so many places.
+    /// The entry takes one permit of a semaphore.
     Place {
-        /// Their number.
+        /// The total number of permits.
         of: u32,
     },
 }
 
-/// The end of a wait.
+/// The result of a wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Turn {
-    /// It is the entry's turn.
+    /// The entry is a holder.
     Holds,
-    /// The entry isn't there any more.
+    /// The entry no longer exists.
     Gone,
 }
 
-/// A queue, and the way to read its entries.
+/// A queue's key prefix and the decoder of its entries.
 #[derive(Debug, Clone)]
 pub struct Queue {
-    /// All keys that begin with this are entries.
+    /// Every key with this prefix is an entry.
     pub prefix: Bytes,
-    /// The share that an entry asks for.
+    /// Returns the sharing mode of an entry.
     pub share: fn(&Record) -> Share,
 }
 
 impl Queue {
-    /// The key of an entry that a lease keeps: one that ends with it, or one of the caller's that goes on.
+    /// Returns the key of a lease's entry. `own` means that the lease ends with the entry, rather than belonging to the
+    /// caller.
     pub(crate) fn key(&self, lease: u64, own: bool) -> Bytes {
         let mut key = self.prefix.to_vec();
         let own = if own { "" } else { SHARED };
@@ -71,7 +72,8 @@ impl Queue {
         key.into()
     }
 
-    /// The lease of an entry, and whether it ends with it; `None`: no entry of this queue has such a key.
+    /// Decodes an entry's key into its lease and whether the lease ends with the entry. Returns `None` if the key is
+    /// not valid for this queue.
     pub(crate) fn lease(&self, key: &Bytes) -> Option<(u64, bool)> {
         let name = std::str::from_utf8(key.strip_prefix(&self.prefix[..])?).ok()?;
         let (digits, own) = match name.strip_suffix(SHARED) {
@@ -83,19 +85,19 @@ impl Queue {
     }
 }
 
-/// The end of the key of an entry whose lease is the caller's.
+/// The key suffix of an entry that uses the caller's lease.
 const SHARED: &str = ".";
 
-/// A queue as it was at a revision, or some of its entries.
+/// Some or all entries of a queue at one revision.
 #[derive(Debug)]
 pub struct Seen {
     pub(crate) revision: Revision,
     pub(crate) items: Vec<Item>,
-    /// It is all of it.
+    /// Whether `items` is the complete queue.
     pub(super) whole: bool,
 }
 
-/// The queues that somebody waits in.
+/// The queues that have waiters on this router.
 #[derive(Debug, Default)]
 pub(crate) struct Queues {
     followed: Mutex<HashMap<Bytes, mpsc::UnboundedSender<Command>>>,
@@ -103,11 +105,11 @@ pub(crate) struct Queues {
 
 impl Queues {
     fn lock(&self) -> MutexGuard<'_, HashMap<Bytes, mpsc::UnboundedSender<Command>>> {
-        self.followed.lock().expect("no panic under this lock")
+        self.followed.lock().expect("the mutex is not poisoned")
     }
 }
 
-/// A wait for a turn; dropped, it waits no more.
+/// A registered waiter. Dropping it cancels the wait.
 pub(crate) struct Waiting {
     told: oneshot::Receiver<Turn>,
     created: u64,
@@ -115,7 +117,7 @@ pub(crate) struct Waiting {
 }
 
 impl Waiting {
-    /// The end of the wait; `None`: the router is shutting down. Can be cancelled without loss.
+    /// Returns the result of the wait, or `None` if the router is shutting down. Cancel safe.
     pub(crate) async fn turn(&mut self) -> Option<Turn> {
         (&mut self.told).await.ok()
     }
@@ -124,18 +126,18 @@ impl Waiting {
 impl Drop for Waiting {
     fn drop(&mut self) {
         self.told.close();
-        // If nobody follows any more there is nothing to forget.
+        // If the follower has stopped, there is nothing to deregister.
         _ = self.commands.send(Command::Leave(self.created));
     }
 }
 
-/// Whether somebody waits in a queue by this router.
+/// Whether this router already follows the queue.
 fn follows(router: &Frontend, queue: &Queue) -> bool {
     State::of(router).queues.lock().contains_key(&queue.prefix)
 }
 
-/// Waits for the turn of the entry that was created at a revision. `seen`: the whole queue at or after that,
-/// if it has been read.
+/// Registers a waiter for the entry with this create revision. `seen` is an optional snapshot of the whole queue at or
+/// after that revision.
 fn wait_in(router: &Frontend, queue: &Queue, created: u64, seen: Option<Seen>) -> Waiting {
     let (tell, told) = oneshot::channel();
     let mut followed = State::of(router).queues.lock();
@@ -143,12 +145,12 @@ fn wait_in(router: &Frontend, queue: &Queue, created: u64, seen: Option<Seen>) -
     let commands = known.unwrap_or_else(|| {
         let (sender, commands) = mpsc::unbounded_channel();
         followed.insert(queue.prefix.clone(), sender.clone());
-        // For all who wait, each of whom has written there.
+        // The follower is shared by all waiters, each of which was authorized to write to the queue.
         let follower = Follower::new(router.as_system(), queue.clone(), seen, commands);
         tokio::spawn(follower.run());
         sender
     });
-    // Under the lock: a follower that ends looks for commands under it once more.
+    // Send under the lock, because a follower checks for commands under the same lock before it stops.
     _ = commands.send(Command::Wait { created, tell });
     Waiting {
         told,

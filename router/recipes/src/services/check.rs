@@ -1,7 +1,7 @@
-//! Checks: the nodes ask instances whether they are well, each instance by one node at a time.
+//! Active health checks. One node at a time probes each instance.
 //!
-//! Every router follows the index of what is to be checked. Where there is anything, the routers elect one among
-//! them that does it, and the next one does if that is gone. As long as nobody wants a check, nothing is written.
+//! Every router follows the index of instances to check. If the index is not empty, the routers elect one checker, and
+//! the next candidate takes over if it fails. Nothing is written while no instance has a check.
 
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
@@ -22,18 +22,18 @@ use crate::elections::{self, Candidacy};
 use crate::metrics::SERVICES_CHECK_SECONDS;
 use crate::{Mirror, directory};
 
-/// The place of the index.
+/// The `kind` segment of the index's directory.
 const KIND: &str = "checks";
-/// The index, and the election of who works through it.
+/// The name of the index and of the checker election.
 const NAME: &str = "all";
-/// A node that checks shows so often that it lives.
+/// The TTL of the checker's lease, in seconds.
 const LEASE_S: u64 = 10;
-/// Between two attempts at what failed.
+/// The retry delay after a failure.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// Bytes of an answer that are looked at.
+/// The read limit for the status line of a response.
 const ANSWER_BYTES_MAX: usize = 1024;
 
-/// Names an instance in the index; what stands between the two isn't in names.
+/// Returns an instance's key in the index. The separator is a zero byte, which names cannot contain.
 pub(super) fn index_key(service: &str, id: &str) -> Bytes {
     let mut key = directory(KIND, NAME).to_vec();
     key.extend_from_slice(service.as_bytes());
@@ -48,8 +48,8 @@ fn parse_index_key(key: &[u8]) -> Option<(String, String)> {
     Some((service.to_owned(), id.to_owned()))
 }
 
-/// Runs the health checks while this router is elected to, until `shutdown`. Checks connect only to the `allowed` networks; an
-/// empty list allows all but link-local addresses.
+/// Runs the health checks whenever this router is the elected checker, until `shutdown`. Checks connect only to the
+/// `allowed` networks; an empty list allows all but link-local addresses.
 pub fn run(
     router: Frontend,
     allowed: &[Network],
@@ -62,7 +62,7 @@ async fn check_all(router: Frontend, allowed: Arc<[Network]>, shutdown: Cancella
     let work = async {
         loop {
             if let Err(error) = turn(&router, &allowed).await {
-                tracing::debug!(%error, "checks begin anew");
+                tracing::debug!(%error, "health checker failed; restarting");
             }
             sleep(AGAIN_AFTER).await;
         }
@@ -91,12 +91,12 @@ async fn turn(router: &Frontend, allowed: &Arc<[Network]>) -> Result<(), caucus_
     };
     let led = lead(router, allowed, &mut index, elected.lease).await;
     let candidate = (&elected.key, elected.token);
-    // If this fails, its time ends it.
+    // If this fails, the lease expires.
     _ = elections::resign(router, &name, candidate, None, deadline()).await;
     led
 }
 
-/// Until nothing is to be checked any more, or the lease is lost.
+/// Runs the checks until the index is empty or the lease is lost.
 async fn lead(
     router: &Frontend,
     allowed: &Arc<[Network]>,
@@ -108,7 +108,7 @@ async fn lead(
     let mut running: BTreeMap<(String, String), CancellationToken> = BTreeMap::new();
     let mut checks = JoinSet::new();
     loop {
-        // Those that have ended will be begun again if they are still to be done.
+        // Finished checks are restarted below if they are still in the index.
         while checks.try_join_next().is_some() {}
         running.retain(|_, stop| !stop.is_cancelled());
         let named = index.keys().keys().filter_map(|key| parse_index_key(key));
@@ -151,7 +151,7 @@ async fn lead(
     }
 }
 
-/// Checks an instance again and again, as long as it wants that.
+/// Checks an instance periodically until it is removed or no longer has a check.
 async fn watch_over(router: &Frontend, allowed: &[Network], service: &str, id: &str) {
     loop {
         let deadline = Instant::now() + router.options().timeout;
@@ -178,7 +178,7 @@ async fn watch_over(router: &Frontend, allowed: &[Network], service: &str, id: &
     }
 }
 
-/// The health of an instance, as far as it can be found out from here.
+/// Probes an instance and returns its health as seen from this node.
 async fn probe(allowed: &[Network], instance: &Instance, check: &Check) -> Health {
     let limit = Duration::from_secs(check.timeout);
     let asked = timeout(limit, async {
@@ -198,7 +198,7 @@ async fn probe(allowed: &[Network], instance: &Instance, check: &Check) -> Healt
     Health { status, note }
 }
 
-/// An address without the brackets that an IPv6 address has in URLs.
+/// Strips the brackets that an IPv6 address has in URLs.
 fn host(address: &str) -> &str {
     let inside = address.strip_prefix('[');
     let inside = inside.and_then(|inside| inside.strip_suffix(']'));
@@ -210,13 +210,13 @@ fn is_ipv6(host: &str) -> bool {
     address.is_some_and(|address| address.parse::<Ipv6Addr>().is_ok())
 }
 
-/// Whether an instance with this address can be asked how it is: it is a name, or an IP address, and nothing more.
+/// Whether an address can be checked: it must be a bare host name or IP address.
 pub fn can_be_asked(address: &str) -> bool {
     let letters = |letter: u8| letter.is_ascii_alphanumeric() || b"-_.".contains(&letter);
     is_ipv6(host(address)) || (!address.is_empty() && address.bytes().all(letters))
 }
 
-/// The status line of an answer is all that is wanted of it.
+/// Sends an HTTP `GET` and evaluates only the status line.
 async fn get(
     allowed: &[Network],
     address: &str,
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_nothing_more() {
+    fn only_bare_hosts_and_ip_addresses_can_be_checked() {
         for address in [
             "web-1.example_net",
             "10.0.0.7",

@@ -1,4 +1,4 @@
-//! Records of instances.
+//! The stored records of service instances.
 
 use caucus_api::shard::{Put, Record};
 use serde::{Deserialize, Serialize};
@@ -9,36 +9,37 @@ use crate::Written;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Instance {
-    /// Its address: a name or an address.
+    /// The host name or IP address.
     pub address: String,
-    /// Its port.
+    /// The port.
     pub port: u16,
-    /// Tags to choose it by.
+    /// Tags for filtering.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tags: Vec<String>,
-    /// Its metadata, for others.
+    /// The metadata, visible to other clients.
     #[serde(default, skip_serializing_if = "Written::is_null")]
     pub metadata: Written,
-    /// After so many seconds without a sign of life it is critical.
+    /// The seconds without a heartbeat until the instance is critical.
     pub ttl: u64,
-    /// After so many seconds of being critical it is removed. Without it: at once, or with a check never.
+    /// The seconds that the instance may stay critical before it is removed. If unset, an instance is removed when its
+    /// TTL expires, or never if it has a check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub critical_after: Option<u64>,
-    /// The check by which the nodes find out whether it is well.
+    /// The health check that the nodes run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<Check>,
 }
 
-/// A check by which the nodes find out whether an instance is well.
+/// An active health check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Check {
-    /// The question.
+    /// The probe to run.
     #[serde(flatten)]
     pub probe: Probe,
-    /// Seconds between two checks.
+    /// The interval in seconds.
     pub interval: u64,
-    /// Seconds until one has failed.
+    /// The timeout in seconds.
     #[serde(default = "timeout_default")]
     pub timeout: u64,
 }
@@ -47,13 +48,14 @@ fn timeout_default() -> u64 {
     2
 }
 
-/// The question of a check.
+/// The kind of probe.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Probe {
-    /// A `GET` of this path at the instance's address: 200 to 299 is passing, 429 a warning, all else critical.
+    /// A `GET` of this path at the instance's address: 200 to 299 is passing, 429 is a warning, and anything else is
+    /// critical.
     Http(String),
-    /// A connection to this port of the instance's address.
+    /// A TCP connection to this port at the instance's address.
     Tcp(u16),
 }
 
@@ -64,26 +66,26 @@ pub enum Probe {
 #[serde(rename_all = "lowercase")]
 #[schemars(rename = "ServiceStatus")]
 pub enum Status {
-    /// Well.
+    /// The instance is healthy.
     Passing,
-    /// It can be used, though something is amiss.
+    /// The instance is usable but degraded.
     Warning,
-    /// Not to be used.
+    /// The instance must not be used.
     Critical,
 }
 
-/// An instance's word about itself, or that of a check.
+/// The health of an instance, from its heartbeat or from a check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
-    /// Its status.
+    /// The status.
     pub status: Status,
-    /// The reason.
+    /// An explanation of the status.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub note: String,
 }
 
 impl Status {
-    /// In a word.
+    /// Returns the status as it appears in responses.
     pub fn name(self) -> &'static str {
         match self {
             Status::Passing => "passing",
@@ -94,7 +96,7 @@ impl Status {
 }
 
 impl Instance {
-    /// The life of its lease, in seconds; `None`: it has none and stays until it is removed.
+    /// Returns the TTL of the instance's lease in seconds, or `None` if it has no lease and stays until it is removed.
     pub(super) fn lease_s(&self) -> Option<u64> {
         match (self.critical_after, &self.check) {
             (Some(after), _) => Some(self.ttl.saturating_add(after)),
@@ -124,7 +126,7 @@ impl Health {
 
 fn put(stored: &impl Serialize, lease: u64) -> Put {
     Put {
-        // It can be written: its maps came as JSON.
+        // Serialization cannot fail, because the only maps are already valid JSON.
         value: serde_json::to_vec(stored).unwrap_or_default().into(),
         content_type: "application/json".to_owned(),
         lease,

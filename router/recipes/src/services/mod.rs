@@ -1,15 +1,15 @@
-//! The service registry: instances with their addresses, and whether they are well.
+//! The service registry: instances with their addresses and health.
 //!
 //! ```text
-//!  /@service/name/i/id    the instance, under a lease of its time and of how long it may be critical
-//!  /@service/name/h/id    its health, under a lease of its time: without it the instance is critical
-//!  /@service/name/w/id    why it is critical, under the lease of the instance; without it: nothing was heard of it
-//!  /@checks/all/name,id   that the nodes are to check it
+//!  /@service/name/i/id    the instance, under a lease of its TTL plus the time that it may stay critical
+//!  /@service/name/h/id    its health, under a lease of its TTL; without this key the instance is critical
+//!  /@service/name/w/id    why it is critical, under the instance's lease; without this key its heartbeats stopped
+//!  /@checks/all/name,id   the index of instances that the nodes check
 //! ```
 //!
-//! An instance says itself that it is well, or a node finds out ([`check`]); either way that renews both leases. When
-//! nobody does the health goes first: the instance is critical, and listed so. Is it critical for too long, it
-//! goes as well. Nothing else has to watch over it.
+//! An instance sends heartbeats, or a node checks it ([`check`]); both renew the two leases. Without renewal, the
+//! health key expires first and the instance is listed as critical. If it stays critical for too long, the instance
+//! expires too. No other monitor is needed.
 
 pub mod check;
 mod instance;
@@ -26,20 +26,20 @@ use bytes::Bytes;
 
 use super::directory;
 
-/// The kind of the directory.
+/// The `kind` segment of the recipe's directory.
 const KIND: &str = "service";
 
-/// A reason to do nothing to an instance.
+/// The error of a service registry operation.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The store gave up.
+    /// The store request failed.
     #[error(transparent)]
     Store(#[from] caucus_router::Error),
-    /// There is no such instance.
+    /// The instance does not exist.
     #[error("there is no such instance")]
     NotFound,
-    /// Somebody else has changed it at the same time, again and again.
-    #[error("the instance is changed by others at the same time")]
+    /// Concurrent updates of the instance conflicted repeatedly.
+    #[error("the instance is being modified concurrently")]
     Contended,
 }
 

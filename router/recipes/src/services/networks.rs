@@ -15,7 +15,7 @@ pub struct Network {
     prefix_bits: u32,
 }
 
-/// The address, aligned to the most significant bit.
+/// Returns the address as an integer, aligned to the most significant bit.
 fn bits(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => u128::from(address.to_bits()) << 96,

@@ -1,4 +1,4 @@
-//! Instances come, show that they live, and go.
+//! Registration, heartbeats and deregistration of instances.
 
 use bytes::Bytes;
 use caucus_access::Frontend;
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::check::index_key;
 use super::{Error, Health, Instance, Status, health_key, instance_key, why_key};
 
-/// Attempts when others change the same instance.
+/// The maximum number of attempts under concurrent updates of an instance.
 const ATTEMPTS_MAX: usize = 8;
 
 /// The keys of an instance.
@@ -31,11 +31,11 @@ impl Keys {
     }
 }
 
-/// An instance as it stands.
+/// The current records of an instance.
 struct Found {
     instance: Option<Record>,
     health: Option<Record>,
-    /// The reason that it is critical.
+    /// The reason that the instance is critical.
     why: Option<Record>,
 }
 
@@ -49,7 +49,7 @@ impl Found {
         instance.is_some_and(|instance| instance.check.is_some())
     }
 
-    /// Leases that are there, if any.
+    /// Returns the leases of the instance and of its health, where present.
     fn leases(&self) -> Vec<u64> {
         let leases = [&self.instance, &self.health].into_iter().flatten();
         let leases = leases.map(|record| record.lease);
@@ -72,7 +72,7 @@ async fn find(
     })
 }
 
-/// Registers an instance, or takes its place. `health`: how it is until it is heard of.
+/// Registers or replaces an instance. `health` applies until the first heartbeat or check.
 pub async fn register(
     router: &Frontend,
     service: &str,
@@ -109,9 +109,9 @@ pub async fn register(
         for before in found.leases() {
             router.revoke_released(before, deadline).await?;
         }
-        // The index is the nodes' own.
+        // Only nodes write the index, so it is updated as the system principal.
         let index = index_key(service, id);
-        // Only as long as nobody else has taken its place.
+        // Update the index only if the instance has not been replaced since.
         let still = TxnBuilder::new().if_changed(&keys.instance, done.revision.0);
         let index = match &instance.check {
             Some(_) => still.put(
@@ -131,7 +131,7 @@ pub async fn register(
     Err(Error::Contended)
 }
 
-/// Of what follows a step that was executed: then the whole isn't undone.
+/// Marks an error's outcome as unknown, because an earlier step was already applied.
 fn done_before(error: caucus_router::Error) -> caucus_router::Error {
     caucus_router::Error {
         outcome: Outcome::Unknown,
@@ -139,7 +139,7 @@ fn done_before(error: caucus_router::Error) -> caucus_router::Error {
     }
 }
 
-/// A sign of life, and how it is.
+/// Records a heartbeat with the instance's health.
 pub async fn heartbeat(
     router: &Frontend,
     service: &str,
@@ -166,7 +166,7 @@ pub async fn heartbeat(
         let mut steps = TxnBuilder::new().if_changed(&keys.instance, record.mod_revision);
         match (health.status, &found.health) {
             (Status::Critical, alive) => {
-                // Its own time goes on from the last sign of life.
+                // The instance's lease is not renewed, so it expires relative to the last healthy heartbeat.
                 if let Some(alive) = alive {
                     steps = steps.remove(&keys.health).drop(alive.lease);
                 }
@@ -210,9 +210,9 @@ pub async fn deregister(
     for lease in found.leases() {
         router.revoke_released(lease, deadline).await?;
     }
-    // Without an instance: an earlier try may have got no further.
+    // If the instance is gone, an earlier attempt may have failed before removing the index entry.
     if found.instance.is_none() || found.has_check() {
-        // It may have been registered again meanwhile.
+        // The instance may have been registered again meanwhile.
         let steps = TxnBuilder::new().if_created(&keys.instance, 0);
         let steps = steps.remove(&index_key(service, id));
         let removed = router.as_system().execute(steps, None, deadline).await;

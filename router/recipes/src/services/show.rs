@@ -1,4 +1,4 @@
-//! Instances and their health.
+//! Reads and watches instances and their health.
 
 use std::collections::BTreeMap;
 
@@ -12,20 +12,20 @@ use tokio::time::Instant;
 use super::{Health, Instance, KIND, Status};
 use crate::{Mirror, directory};
 
-/// An instance that is registered.
+/// A registered instance.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Registered {
-    /// Its id.
+    /// The instance ID.
     pub id: String,
     /// The instance.
     pub instance: Instance,
-    /// Its health.
+    /// The current health.
     pub health: Health,
-    /// The revision at which it was registered, or last anew.
+    /// The revision of the latest registration.
     pub revision: u64,
 }
 
-/// All instances of a service, by id, and the revision at which that was so.
+/// Returns all instances of a service in ID order, with the revision of the read.
 pub async fn show(
     router: &Frontend,
     service: &str,
@@ -55,7 +55,7 @@ fn read(service: &str, keys: &BTreeMap<Bytes, Record>) -> Vec<Registered> {
             id: String::from_utf8(id.to_vec()).ok()?,
             health: health.unwrap_or_else(|| Health {
                 status: Status::Critical,
-                note: format!("no sign of life for {} s", instance.ttl),
+                note: format!("no heartbeat for {} s", instance.ttl),
             }),
             instance,
             revision: record.mod_revision,
@@ -64,14 +64,14 @@ fn read(service: &str, keys: &BTreeMap<Bytes, Record>) -> Vec<Registered> {
     instances.collect()
 }
 
-/// The instances of a service as they come, change and go.
+/// A watch on the instances of a service.
 pub struct Watch {
     service: String,
     mirror: Mirror,
 }
 
 impl Watch {
-    /// Begins with the instances as they are.
+    /// Loads the current instances and starts watching.
     pub async fn open(
         router: &Frontend,
         service: &str,
@@ -83,13 +83,13 @@ impl Watch {
         })
     }
 
-    /// All instances as they are, and the revision.
+    /// Returns the current instances and their revision.
     pub fn instances(&self) -> (Vec<Registered>, Revision) {
         let instances = read(&self.service, self.mirror.keys());
         (instances, self.mirror.revision())
     }
 
-    /// Waits until something has changed. Can be cancelled without loss.
+    /// Waits for the next change. Cancel safe.
     pub async fn changed(&mut self) -> Result<(), caucus_router::Error> {
         self.mirror.next().await?;
         Ok(())

@@ -1,55 +1,55 @@
-//! Messages, and how those that were published together are stored.
+//! Messages and the storage format of batches.
 
 use bytes::Bytes;
 use prost::Message as _;
 
-/// Messages that are published together.
+/// The maximum number of messages per publication.
 pub const MESSAGES_MAX: usize = 1000;
-/// The media type of what is stored.
+/// The media type of a stored batch.
 pub(super) const CONTENT_TYPE: &str = "application/vnd.caucus.messages";
 
-/// A message as it is published.
+/// A message to publish.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Message {
-    /// Its subject; consumers may choose by it.
+    /// The message key, by which consumers can filter.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
-    /// The message.
+    /// The payload.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: Bytes,
-    /// Its media type.
+    /// The payload's media type.
     #[prost(string, tag = "3")]
     pub content_type: String,
 }
 
-/// Messages that were published together. Bytes are for ever.
+/// The messages of one publication. The encoding is persistent and must stay compatible.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Batch {
     #[prost(message, repeated, tag = "1")]
     pub(super) messages: Vec<Message>,
-    /// The time, in ms of Unix time.
+    /// The Unix time of the publication in milliseconds.
     #[prost(uint64, tag = "2")]
     pub(super) time_ms: u64,
 }
 
-/// A message as it is read.
+/// A stored message, with its offset and time.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Stored {
-    /// Its offset.
+    /// The message's offset.
     pub offset: u64,
-    /// The time of its publication, in ms of Unix time, by the clock of a node.
+    /// The Unix time of the publication in milliseconds, by a node's clock.
     pub time_ms: u64,
     /// The message.
     pub message: Message,
 }
 
 impl Batch {
-    /// Reads messages; what can't be read are none.
+    /// Decodes a batch. An undecodable value is an empty batch.
     pub(super) fn read(stored: &Bytes) -> Batch {
         Batch::decode(stored.clone()).unwrap_or_default()
     }
 
-    /// Its messages from an offset on.
+    /// Returns the messages at or after `offset`, in a batch that starts at `first`.
     pub(super) fn from(self, first: u64, offset: u64) -> impl Iterator<Item = Stored> {
         let time_ms = self.time_ms;
         let numbered = (first..).zip(self.messages);
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_for_ever() {
+    fn the_batch_encoding_is_stable() {
         let batch = Batch {
             messages: vec![Message {
                 key: Bytes::from_static(b"k"),

@@ -1,4 +1,4 @@
-//! To take messages as a consumer, alone or shared with others, and to acknowledge them.
+//! Fetching and acknowledging messages, for exclusive and shared consumers.
 
 use std::time::Duration;
 
@@ -10,22 +10,22 @@ use super::consumer::{ATTEMPTS_MAX, Consumer, Taken, look, write};
 use super::{Begin, Error, inside, page};
 use crate::Mirror;
 
-/// Once what a member fetches has so many bytes, the rest of what it took is seen again when its time is over.
+/// The size limit of a fetch. Claimed messages beyond it are redelivered after the visibility timeout.
 const FETCHED_BYTES_MAX: usize = 64 << 20;
-/// Ranges of a shared consumer that are taken, or acknowledged before what is before them.
+/// The maximum number of in-flight or out-of-order acknowledged ranges of a shared consumer.
 const RANGES_MAX: usize = 1000;
 
-/// Messages that a member has taken.
+/// The messages that a member has fetched.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Fetched {
     /// The messages.
     pub messages: Vec<Stored>,
-    /// The number of times that they were given to somebody, this time included.
+    /// The number of deliveries, including this one.
     pub times: u32,
 }
 
 impl Consumer {
-    /// Acknowledges what lies from `from` to before `to`. Of one that isn't shared: all before as well.
+    /// Acknowledges the offsets `from..to`. For an exclusive consumer, this includes all earlier offsets.
     fn acknowledge(&mut self, from: u64, to: u64, next: u64) -> Result<(), Error> {
         if to > next {
             let offset = to - 1;
@@ -73,7 +73,8 @@ impl Consumer {
         Ok(())
     }
 
-    /// Gives some messages to a member: those whose time with another one is over first. `None`: there are none now.
+    /// Assigns messages to a member, preferring those whose visibility timeout has expired. Returns `None` if none are
+    /// available.
     fn take(
         &mut self,
         member: &str,
@@ -110,14 +111,14 @@ impl Consumer {
         Ok(Some(taken))
     }
 
-    /// The time at which something that is taken is free again, in ms of Unix time.
+    /// Returns the earliest expiry of a visibility timeout, in Unix milliseconds.
     fn next_free_ms(&self) -> Option<u64> {
         let open = self.ranges.iter().filter(|taken| !taken.done);
         open.map(|taken| taken.until_ms).min()
     }
 }
 
-/// Acknowledges the messages from `from` to before `to`; of a consumer that isn't shared, all before as well.
+/// Acknowledges the offsets `from..to`. For an exclusive consumer, this includes all earlier offsets.
 pub async fn ack(
     router: &Frontend,
     topic: &str,
@@ -135,8 +136,8 @@ pub async fn ack(
     Err(Error::Contended)
 }
 
-/// Takes some messages of a shared consumer; others get them only if they aren't acknowledged in time. Waits until
-/// there are any; no messages: there were none in time.
+/// Fetches messages of a shared consumer. Other members receive them only if they are not acknowledged in time. Waits
+/// for messages until `until`, and returns none on timeout.
 pub async fn fetch(
     router: &Frontend,
     topic: &str,
@@ -151,7 +152,7 @@ pub async fn fetch(
         let looked = look(router, topic, name, deadline()).await?;
         let (mut consumer, revision, (_, next)) = looked;
         if !consumer.shared {
-            let why = "only a shared consumer's messages are fetched: read this one's from what it acknowledged";
+            let why = "only shared consumers support fetch; read this consumer's `messages` or `subscribe` instead";
             return Err(Error::Kind(why));
         }
         let now_ms = (router.options().unix_ms)();
@@ -181,7 +182,7 @@ pub async fn fetch(
             return Ok(none);
         }
         let Some(watched) = &mut mirror else {
-            // From here on nothing is missed; then it is looked at once more.
+            // Open the watch, then read again so that no publication is missed.
             mirror = Some(Mirror::open(router, &inside(topic, "n"), deadline()).await?);
             continue;
         };
@@ -215,12 +216,12 @@ mod tests {
     fn take(consumer: &mut Consumer, now_ms: u64) -> Option<(u64, u64, u32)> {
         let taken = consumer.take("m", 10, now_ms + 100, now_ms, 25);
         taken
-            .expect("there is room")
+            .expect("the range limit is not reached")
             .map(|taken| (taken.from, taken.to, taken.times))
     }
 
     #[test]
-    fn members_share_what_there_is() {
+    fn members_of_a_shared_consumer_split_the_messages() {
         let mut consumer = shared();
         assert_eq!(take(&mut consumer, 0), Some((0, 10, 1)));
         assert_eq!(take(&mut consumer, 10), Some((10, 20, 1)));
@@ -228,11 +229,11 @@ mod tests {
         assert_eq!(take(&mut consumer, 30), None);
         assert_eq!(consumer.pending(), 25);
         consumer.acknowledge(10, 20, 25).expect("taken");
-        assert_eq!(consumer.acked, 0, "what is before isn't acknowledged");
+        assert_eq!(consumer.acked, 0, "earlier offsets are not acknowledged");
         consumer.acknowledge(3, 5, 25).expect("taken");
         consumer.acknowledge(0, 3, 25).expect("taken");
         assert_eq!(consumer.acked, 5);
-        // The first one's time is over: what it hasn't acknowledged goes to another.
+        // The first visibility timeout has expired, so its unacknowledged messages are redelivered.
         assert_eq!(take(&mut consumer, 100), Some((5, 10, 2)));
         assert_eq!(take(&mut consumer, 100), None);
         consumer.acknowledge(5, 10, 25).expect("taken");
@@ -249,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn alone_it_acknowledges_all_before() {
+    fn an_exclusive_consumer_acknowledges_cumulatively() {
         let mut consumer = Consumer {
             shared: false,
             ..shared()

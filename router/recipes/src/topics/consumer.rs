@@ -1,4 +1,4 @@
-//! Durable consumers: what they have acknowledged, under a name.
+//! Durable consumers: named records of acknowledged offsets.
 
 use bytes::Bytes;
 use caucus_access::Frontend;
@@ -11,35 +11,35 @@ use super::retain::{self, Removed, json};
 use super::subscribe::begin;
 use super::{Begin, Error, inside};
 
-/// Attempts when others change the same.
+/// The maximum number of attempts under concurrent updates of a consumer.
 pub(super) const ATTEMPTS_MAX: usize = 64;
 
 /// A durable consumer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Consumer {
-    /// Everything below is acknowledged.
+    /// The first unacknowledged offset.
     pub acked: u64,
-    /// Its messages are shared by those who fetch.
+    /// Whether the messages are distributed among the members that fetch.
     pub shared: bool,
-    /// Of a shared one: the next that nobody has taken yet.
+    /// For a shared consumer, the first offset that has never been fetched.
     #[serde(default)]
     pub(super) next: u64,
-    /// Of a shared one: what is taken or acknowledged from `acked` on, in order and without gaps.
+    /// For a shared consumer, the in-flight and acknowledged ranges from `acked` onward, in order and without gaps.
     #[serde(default)]
     pub(super) ranges: Vec<Taken>,
 }
 
-/// Messages of a shared consumer that somebody has taken.
+/// A range of messages that a member of a shared consumer has fetched.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Taken {
     pub(super) from: u64,
-    /// Exclusive.
+    /// The exclusive end offset.
     pub(super) to: u64,
     pub(super) done: bool,
     pub(super) member: String,
-    /// Until then nobody else gets them, in ms of Unix time.
+    /// The end of the visibility timeout, in Unix milliseconds.
     pub(super) until_ms: u64,
-    /// The number of times that they were given to somebody.
+    /// The number of deliveries.
     pub(super) times: u32,
 }
 
@@ -48,12 +48,12 @@ impl Consumer {
         serde_json::from_slice(&record.value).ok()
     }
 
-    /// The messages that it has before it.
+    /// Returns the number of messages from the first unacknowledged offset to the end of the topic.
     pub fn lag(&self, next: u64) -> u64 {
         next.saturating_sub(self.acked)
     }
 
-    /// The messages that somebody has taken and not acknowledged.
+    /// Returns the number of fetched but unacknowledged messages.
     pub fn pending(&self) -> u64 {
         let pending = self.ranges.iter().filter(|taken| !taken.done);
         pending.map(|taken| taken.to - taken.from).sum()
@@ -64,7 +64,7 @@ pub(super) fn key(topic: &str, name: &str) -> Bytes {
     inside(topic, &format!("c/{name}"))
 }
 
-/// A consumer, its record's revision, and the first and the next offset of the topic.
+/// Returns a consumer, its record's revision, and the topic's first and next offsets.
 pub(super) async fn look(
     router: &Frontend,
     topic: &str,
@@ -80,7 +80,7 @@ pub(super) async fn look(
     let next = done.record(1).as_ref().and_then(retain::number);
     let removed = Removed::read(done.record(2).as_ref());
     let mut consumer = Consumer::read(&record).ok_or(Error::NoConsumer)?;
-    // What was let go can't be waited for.
+    // Skip the messages that retention has removed.
     consumer.skip_to(removed.first);
     let ends = (removed.first, next.unwrap_or(0));
     Ok((consumer, record.mod_revision, ends))
@@ -100,7 +100,7 @@ impl Consumer {
     }
 }
 
-/// Writes a consumer if it is as it was.
+/// Writes a consumer if its record is still at `revision`. Returns whether it was written.
 pub(super) async fn write(
     router: &Frontend,
     topic: &str,
@@ -115,7 +115,7 @@ pub(super) async fn write(
     Ok(router.execute(steps, None, deadline).await?.held)
 }
 
-/// Makes a consumer that begins somewhere; it, and the next offset of the topic.
+/// Creates a consumer that starts at `from`, and returns it with the topic's next offset.
 pub async fn create_consumer(
     router: &Frontend,
     topic: &str,
@@ -137,7 +137,7 @@ pub async fn create_consumer(
     }
 }
 
-/// A consumer, and the next offset of the topic.
+/// Returns a consumer and the topic's next offset.
 pub async fn consumer(
     router: &Frontend,
     topic: &str,
@@ -148,7 +148,7 @@ pub async fn consumer(
     Ok((consumer, next))
 }
 
-/// All consumers by name, and the next offset of the topic.
+/// Returns all consumers in name order, and the topic's next offset.
 pub async fn consumers(
     router: &Frontend,
     topic: &str,
@@ -188,7 +188,7 @@ pub async fn remove_consumer(
     }
 }
 
-/// Lets a consumer go on somewhere else, forwards or back; what its members have taken is forgotten.
+/// Moves a consumer forward or back to an offset, discarding its in-flight ranges.
 pub async fn seek(
     router: &Frontend,
     topic: &str,

@@ -1,19 +1,19 @@
-//! Topics: messages in one order, kept for a while, read by offset; at least once.
+//! Topics: ordered message logs with retention, read by offset, with at-least-once delivery.
 //!
 //! ```text
 //!  /@topic/name/n               the next offset
-//!  /@topic/name/b               bytes published so far
-//!  /@topic/name/m/offset        the messages that were published together, under the first one's offset
-//!  /@topic/name/p               what is kept: the policy
-//!  /@topic/name/r               what has been let go: the first offset that is there
-//!  /@topic/name/c/consumer      a durable consumer: what it has acknowledged, and who has taken what
+//!  /@topic/name/b               the total bytes published
+//!  /@topic/name/m/offset        a batch of messages, keyed by its first offset
+//!  /@topic/name/p               the retention policy
+//!  /@topic/name/r               the retention state: the first retained offset
+//!  /@topic/name/c/consumer      a durable consumer: its acknowledged and in-flight messages
 //! ```
 //!
-//! Offsets are dense, 0, 1, 2, …: a publication takes the next ones when it is applied, so publishers never meet. It
-//! is one key, however many messages it has: that is what makes batches fast.
+//! Offsets are dense: 0, 1, 2, … A publication is assigned its offsets when it is applied, so publishers never
+//! conflict. It is stored as one key regardless of its number of messages, which makes batches fast.
 //!
-//! Messages are live keys: compaction of the store doesn't touch them. What the policy lets go is removed by
-//! whoever publishes, a bounded part at a time.
+//! Messages are live keys, so compaction of the store does not affect them. Publishers enforce the retention policy,
+//! removing a bounded amount at a time.
 
 mod batch;
 mod consume;
@@ -34,62 +34,62 @@ use bytes::Bytes;
 
 use super::directory;
 
-/// The kind of the directory.
+/// The `kind` segment of the recipe's directory.
 const KIND: &str = "topic";
 
-/// A place to begin to read.
+/// The position at which to start reading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Begin {
-    /// At the first message that is kept.
+    /// At the first retained message.
     First,
-    /// After the last one there is.
+    /// After the latest message.
     Last,
     /// At this offset.
     Offset(u64),
 }
 
-/// A reason to publish or read nothing.
+/// The error of a topic operation.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The store gave up.
+    /// The store request failed.
     #[error(transparent)]
     Store(#[from] caucus_router::Error),
-    /// Not kept any more.
-    #[error("offset {offset} isn't kept any more: the first is {first}")]
+    /// The offset is no longer retained.
+    #[error("offset {offset} is no longer retained: the first is {first}")]
     Gone {
-        /// The offset that was asked for.
+        /// The requested offset.
         offset: u64,
-        /// The first that is kept.
+        /// The first retained offset.
         first: u64,
     },
-    /// Not there yet.
+    /// The offset does not exist yet.
     #[error("offset {offset} is beyond the end: the next message will be {next}")]
     Beyond {
-        /// The offset that was asked for.
+        /// The requested offset.
         offset: u64,
         /// The next offset.
         next: u64,
     },
-    /// Acknowledged already.
-    #[error("everything below {acked} is acknowledged; `seek` goes back")]
+    /// The offset is already acknowledged.
+    #[error("all offsets below {acked} are already acknowledged; use `seek` to go back")]
     Behind {
-        /// Up to where.
+        /// The first unacknowledged offset.
         acked: u64,
     },
-    /// There is no such consumer.
+    /// The consumer does not exist.
     #[error("there is no such consumer")]
     NoConsumer,
-    /// There is one of that name.
-    #[error("a consumer of this name is there already")]
+    /// A consumer with this name exists.
+    #[error("a consumer with this name already exists")]
     Exists,
-    /// Whether it is shared or not was decided when it was made.
+    /// The operation does not match the consumer's mode, shared or not, which is fixed at creation.
     #[error("{0}")]
     Kind(&'static str),
-    /// Too much is taken and not acknowledged.
-    #[error("too many messages are taken and not acknowledged")]
+    /// Too many fetched messages are unacknowledged.
+    #[error("too many fetched messages are not acknowledged")]
     Full,
-    /// Others changed the same at the same time again and again.
-    #[error("others change the same at the same time")]
+    /// Concurrent updates conflicted repeatedly.
+    #[error("the consumer is being modified concurrently")]
     Contended,
 }
 
@@ -99,12 +99,12 @@ fn inside(topic: &str, what: &str) -> Bytes {
     key.into()
 }
 
-/// The key of the messages whose first has an offset; it sorts as the offset does.
+/// Returns the key of the batch that starts at `offset`. Keys sort in offset order.
 fn messages_at(topic: &str, offset: u64) -> Bytes {
     inside(topic, &format!("m/{offset:020}"))
 }
 
-/// The first offset of a key of messages.
+/// Returns the first offset of the batch with this key.
 fn offset_of(topic: &str, key: &[u8]) -> Option<u64> {
     let digits = key.strip_prefix(&inside(topic, "m/")[..])?;
     std::str::from_utf8(digits).ok()?.parse().ok()

@@ -1,4 +1,4 @@
-//! To publish.
+//! Publishes messages.
 
 use caucus_access::Frontend;
 use caucus_api::shard::{Put, Sequence};
@@ -12,19 +12,18 @@ use super::batch::{Batch, CONTENT_TYPE, Message};
 use super::retain::{self, Policy, Removed};
 use super::{Error, inside};
 
-/// A publication.
+/// The result of a publication.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Published {
     /// The offset of the first message.
     pub first: u64,
-    /// The offset of the last one.
+    /// The offset of the last message.
     pub last: u64,
-    /// Its revision.
+    /// The revision of the publication.
     pub revision: Revision,
 }
 
-/// Publishes messages, of which there is at least one; they follow each other. The same name of a request
-/// publishes once.
+/// Publishes one or more messages at consecutive offsets, at most once per idempotency key.
 pub async fn publish(
     router: &Frontend,
     topic: &str,
@@ -65,13 +64,13 @@ pub async fn publish(
         if policy.is_exceeded(next, bytes, time_ms, &removed)
             && let Some(turn) = retain::Turn::take(router, topic)
         {
-            // What the topic's policy wants is done whoever publishes.
+            // Retention runs as the system principal, regardless of the publisher's permissions.
             let (router, topic) = (router.as_system(), topic.to_owned());
             tokio::spawn(async move {
                 let _turn = turn;
                 let deadline = Instant::now() + router.options().timeout;
                 if let Err(error) = retain::let_go(&router, &topic, deadline).await {
-                    tracing::debug!(topic, %error, "old messages are let go later");
+                    tracing::debug!(topic, %error, "failed to enforce topic retention; a later publication retries");
                 }
             });
         }

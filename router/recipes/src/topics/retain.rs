@@ -17,51 +17,52 @@ use super::batch::Batch;
 use super::{Error, KIND, inside, offset_of};
 use crate::{State, directory};
 
-/// Publications that are removed at a time.
+/// The maximum number of batches removed per transaction.
 const REMOVED_MAX: usize = 256;
-/// And no further one after so many bytes: also what a transaction may remove while a disk is nearly full.
+/// The size after which a transaction removes no more batches. It also fits the transaction limit on a nearly full
+/// disk.
 const REMOVED_BYTES_MAX: u64 = 2 << 20;
 
-/// The messages that are kept: messages beyond any of these are let go, the oldest first. What was published together
-/// goes together, and the newest always stays.
+/// A retention policy. Messages beyond any limit are removed, oldest first. A publication is removed as a whole, and
+/// the newest one is always retained.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema,
 )]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Retention")]
 pub struct Policy {
-    /// So many messages.
+    /// The maximum number of messages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub messages_max: Option<u64>,
-    /// So many bytes as they are stored.
+    /// The maximum stored size in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_max: Option<u64>,
-    /// Messages that were published at most this long ago.
+    /// The maximum age of a message in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub age_seconds_max: Option<u64>,
 }
 
-/// The messages that have been let go.
+/// The retention state of a topic.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Removed {
-    /// The first offset that is there.
+    /// The first retained offset.
     pub(super) first: u64,
-    /// Bytes that have gone.
+    /// The total bytes removed.
     pub(super) bytes: u64,
-    /// The time at which the first message of now was published, as far as that is known.
+    /// The publication time of the first retained message, if known.
     pub(super) first_time_ms: u64,
 }
 
-/// A topic as it is.
+/// The current state of a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicStatus {
-    /// The first offset that is kept.
+    /// The first retained offset.
     pub first: u64,
-    /// The next one.
+    /// The offset of the next message.
     pub next: u64,
-    /// Bytes that are kept.
+    /// The retained bytes.
     pub bytes: u64,
-    /// The policy.
+    /// The retention policy.
     pub policy: Policy,
 }
 
@@ -70,7 +71,7 @@ impl Policy {
         serde_json::from_slice(&record.value).ok()
     }
 
-    /// Whether something is to be let go.
+    /// Whether the topic exceeds any limit.
     pub(super) fn is_exceeded(
         &self,
         next: u64,
@@ -100,7 +101,7 @@ impl Removed {
 
 pub(super) fn json(stored: &impl Serialize) -> Put {
     Put {
-        // It can be written: it has no maps.
+        // Serialization cannot fail, because the records contain no maps.
         value: serde_json::to_vec(stored).unwrap_or_default().into(),
         content_type: "application/json".to_owned(),
         ..Put::default()
@@ -111,18 +112,18 @@ pub(super) fn number(record: &Record) -> Option<u64> {
     std::str::from_utf8(&record.value).ok()?.parse().ok()
 }
 
-/// Topics that this router lets go of something of.
+/// The topics that this router is currently trimming.
 #[derive(Debug, Default)]
 pub(crate) struct LettingGo(Mutex<HashSet<String>>);
 
-/// Of a topic, until it is dropped: two at a time would read the same, and one of them for nothing.
+/// Reserves the trimming of a topic until dropped. Concurrent runs would only duplicate work.
 pub(super) struct Turn {
     router: Frontend,
     topic: String,
 }
 
 impl Turn {
-    /// `None`: somebody is at it.
+    /// Returns `None` if the topic is already being trimmed.
     pub(super) fn take(router: &Frontend, topic: &str) -> Option<Turn> {
         let is_first = State::of(router).letting_go.lock().insert(topic.to_owned());
         is_first.then(|| Turn {
@@ -143,15 +144,16 @@ impl Drop for Turn {
 
 impl LettingGo {
     fn lock(&self) -> MutexGuard<'_, HashSet<String>> {
-        self.0.lock().expect("no panic under this lock")
+        self.0.lock().expect("the mutex is not poisoned")
     }
 }
 
-/// Lets go of what the policy doesn't keep, a bounded part of it. Two that do it at the same time don't do it twice.
+/// Removes a bounded number of the batches that exceed the retention policy. Concurrent runs are safe, because only one
+/// commits.
 pub(super) async fn let_go(router: &Frontend, topic: &str, deadline: Instant) -> Result<(), Error> {
     let (status, removed, revision) = look(router, topic, deadline).await?;
     let now_ms = (router.options().unix_ms)();
-    // One more shows that the last one isn't the newest.
+    // Read one extra batch to prove that the last candidate is not the newest.
     let page = oldest(router, topic, REMOVED_MAX + 1, deadline).await?;
     let mut after = removed;
     let mut steps = TxnBuilder::new().if_changed(&inside(topic, "r"), revision);
@@ -177,7 +179,7 @@ pub(super) async fn let_go(router: &Frontend, topic: &str, deadline: Instant) ->
     Ok(())
 }
 
-/// The first messages that are there.
+/// Returns the oldest retained batches.
 async fn oldest(
     router: &Frontend,
     topic: &str,
@@ -203,7 +205,7 @@ fn batch(item: &Item) -> Batch {
     value.map_or_else(Batch::default, Batch::read)
 }
 
-/// The topic, what has been let go, and the revision of that record.
+/// Returns the topic's status, its retention state and that record's revision.
 pub(super) async fn look(
     router: &Frontend,
     topic: &str,
@@ -233,12 +235,12 @@ pub(super) async fn look(
     ))
 }
 
-/// The status of a topic.
+/// Returns the status of a topic.
 pub async fn show(router: &Frontend, topic: &str, deadline: Instant) -> Result<TopicStatus, Error> {
     Ok(look(router, topic, deadline).await?.0)
 }
 
-/// Says what is kept.
+/// Sets the retention policy.
 pub async fn set_policy(
     router: &Frontend,
     topic: &str,
@@ -251,8 +253,8 @@ pub async fn set_policy(
     Ok(done.revision)
 }
 
-/// Removes a topic with its consumers: its offsets begin anew. Of one that is too large for a transaction the messages
-/// go first.
+/// Removes a topic with its consumers, which resets its offsets. If the topic is too large for one transaction, its
+/// messages are removed first.
 pub async fn remove(router: &Frontend, topic: &str, deadline: Instant) -> Result<Revision, Error> {
     let all: Bytes = directory(KIND, topic);
     for has_messages in [true, false] {
@@ -264,13 +266,15 @@ pub async fn remove(router: &Frontend, topic: &str, deadline: Instant) -> Result
         while has_messages && remove_oldest(router, topic, deadline).await? {}
     }
     Err(caucus_router::Error {
-        reason: Reason::Invalid("the topic has too many consumers to go at once".to_owned()),
+        reason: Reason::Invalid(
+            "the topic has too many consumers to be removed in one transaction".to_owned(),
+        ),
         outcome: Outcome::NotApplied,
     }
     .into())
 }
 
-/// Removes some messages; `false`: there are none.
+/// Removes the oldest batches. Returns `false` if there are none.
 async fn remove_oldest(router: &Frontend, topic: &str, deadline: Instant) -> Result<bool, Error> {
     let page = oldest(router, topic, REMOVED_MAX, deadline).await?;
     let mut steps = TxnBuilder::new();

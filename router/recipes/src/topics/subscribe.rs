@@ -1,4 +1,4 @@
-//! To read a topic, from an offset on.
+//! Reads a topic from an offset.
 
 use std::collections::VecDeque;
 
@@ -12,13 +12,13 @@ use tokio::time::Instant;
 use super::batch::{Batch, MESSAGES_MAX, Stored};
 use super::{Begin, Error, inside, messages_at, offset_of, retain};
 
-/// The only watch.
+/// The ID of the only watch.
 const WATCH: u64 = 0;
-/// Publications that are read at a time.
+/// The number of batches per read.
 const PAGE: usize = 64;
 
-/// Messages from where on; at most `limit`, and no more once they have so many bytes. The offset after them, and the next
-/// that will be published.
+/// Reads up to `limit` messages starting at `from`, stopping once they reach `bytes_max`. Also returns the offset after
+/// them and the topic's next offset.
 pub async fn page(
     router: &Frontend,
     topic: &str,
@@ -45,7 +45,7 @@ pub async fn page(
     Ok((messages, after, next))
 }
 
-/// The offset to begin at, if it is there or will be the next one; and the next.
+/// Resolves the start offset, which must be retained or the next one. Also returns the topic's next offset.
 pub(super) async fn begin(
     router: &Frontend,
     topic: &str,
@@ -63,7 +63,8 @@ pub(super) async fn begin(
     }
 }
 
-/// Some messages from an offset on, as of a revision or as they are; whether more follow, and the revision.
+/// Reads a page of messages from `offset`, at a revision or at the latest state. Also returns whether more follow, and
+/// the revision.
 async fn read(
     router: &Frontend,
     topic: &str,
@@ -71,7 +72,7 @@ async fn read(
     at: Option<Revision>,
     deadline: Instant,
 ) -> Result<(Vec<Stored>, bool, Revision), Error> {
-    // The publication that the offset is in began at most so many before.
+    // The batch that contains the offset starts fewer than `MESSAGES_MAX` offsets earlier.
     let begins = (offset + 1).saturating_sub(MESSAGES_MAX as u64);
     let mut listing = Listing {
         start: messages_at(topic, begins),
@@ -91,32 +92,32 @@ async fn read(
             }
         }
         match page.next {
-            // All of these lie before it.
+            // This whole page precedes the offset.
             Some(next) if messages.is_empty() => listing.start = next,
             next => return Ok((messages, next.is_some(), page.revision)),
         }
     }
 }
 
-/// Messages from an offset on, and all that follow: each once, in order.
+/// Delivers all messages from an offset onward, once each and in order.
 pub struct Subscription {
     router: Frontend,
     topic: String,
-    /// The next that is told.
+    /// The next offset to deliver.
     offset: u64,
     stage: Stage,
     ahead: VecDeque<Stored>,
 }
 
 enum Stage {
-    /// The messages that are there, as of a revision.
+    /// Reading the existing messages at a revision.
     Past(Revision),
-    /// The messages that are published after that.
+    /// Watching for later publications.
     Follow(Watches),
 }
 
 impl Subscription {
-    /// Begins where it is wanted.
+    /// Opens a subscription at `from`.
     pub async fn open(
         router: &Frontend,
         topic: &str,
@@ -134,13 +135,13 @@ impl Subscription {
         })
     }
 
-    /// The next offset that will be told.
+    /// Returns the next offset to deliver.
     pub fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// The next messages, as many as are there. Errors with [`Error::Gone`] if they were let go before they were
-    /// told; it goes on at the first that is kept then.
+    /// Returns the next available messages. Fails with [`Error::Gone`] if retention removed them before delivery; the
+    /// subscription then continues at the first retained message.
     pub async fn next(&mut self) -> Result<Vec<Stored>, Error> {
         loop {
             if !self.ahead.is_empty() {
@@ -161,7 +162,7 @@ impl Subscription {
                                 continue;
                             };
                             if first < self.offset {
-                                // The topic was removed, and begins anew. What is there is read from its beginning.
+                                // The topic was removed and recreated, so read it from the start.
                                 let offset = std::mem::take(&mut self.offset);
                                 self.ahead.clear();
                                 self.stage = Stage::Past(Revision(event.revision));
@@ -171,7 +172,7 @@ impl Subscription {
                             self.ahead.extend(batch.from(first, self.offset));
                         }
                     }
-                    // Messages are kept longer than changes: what was missed is read again.
+                    // Messages outlive the store's history, so read the missed ones again.
                     WatchUpdate::Ended(End::Compacted { .. } | End::Lagging { .. }) => {
                         let revision = self.router.granted(deadline).await?;
                         self.stage = Stage::Past(revision);
@@ -197,7 +198,7 @@ impl Subscription {
         let at = Some(revision);
         let found = read(&self.router, &self.topic, self.offset, at, deadline).await;
         let (messages, more, _) = match found {
-            // The revision is compacted: the messages are still there.
+            // The revision is compacted, but the messages are live keys. Retry at a newer revision.
             Err(Error::Store(error))
                 if matches!(error.reason, caucus_router::Reason::Compacted { .. }) =>
             {

@@ -59,7 +59,7 @@ impl Endpoints {
     async fn monitored_attempt(&self, index: usize, ask: &Ask) -> Attempt {
         let limit = self.timeout + ask.wait;
         let timed_out = |limit: Duration, unsent| {
-            self.no_answer(index, format!("no answer in {limit:?}"), unsent)
+            self.no_answer(index, format!("no response within {limit:?}"), unsent)
         };
         let started = Instant::now();
         // A frozen node executes a buffered write when it resumes, so a write is only sent to a node that responds.
@@ -74,7 +74,7 @@ impl Endpoints {
             biased;
             outcome = self.exchange(index, ask) => Attempt::Ended(outcome),
             () = sleep(limit.saturating_sub(started.elapsed())) => Attempt::Abandoned(timed_out(limit, false)),
-            // Any other request has an unknown outcome once it is abandoned, so it gets all of its time.
+            // Any other request has an unknown outcome once it is abandoned, so it gets its full timeout.
             () = self.liveness.failure(index), if ask.is_repeatable() => {
                 Attempt::Abandoned(self.unresponsive(index, false))
             }

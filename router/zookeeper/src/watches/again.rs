@@ -1,4 +1,4 @@
-//! Watches that a client had before its connection was cut: what has happened meanwhile is told now.
+//! Restores a client's watches after a reconnect, and reports the changes that it missed.
 
 use caucus_zookeeper::{Answer, Code, EventType, Read, Request, SetWatches, Stat};
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
@@ -8,14 +8,14 @@ use super::{Kind, Told};
 use crate::client::Client;
 use crate::failure::Failure;
 
-/// Nodes that are looked at the same time.
+/// The maximum number of znodes checked concurrently.
 const LOOKS_MAX: usize = 64;
 
-/// What a client had read when it set a watch.
+/// The state that a client had read when it set a watch.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Of {
     Data,
-    /// That there is no such node.
+    /// The znode did not exist.
     Absence,
     Children,
 }
@@ -28,7 +28,7 @@ impl Of {
         }
     }
 
-    /// What has happened since a revision to what stands there now.
+    /// Returns the event that the client missed since revision `seen`, given the znode's current stat.
     fn since(self, seen: i64, now: Option<&Stat>) -> Option<EventType> {
         match (self, now) {
             (Of::Absence, Some(_)) => Some(EventType::NodeCreated),
@@ -43,7 +43,7 @@ impl Of {
 }
 
 impl Client {
-    /// Sets them again; what is told before the answer.
+    /// Restores the watches, and returns the events to send before the response.
     pub(in super::super) async fn watch_again(
         &self,
         set: SetWatches,

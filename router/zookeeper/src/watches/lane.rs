@@ -1,4 +1,4 @@
-//! The watch of a whole tree, from which all clients of a node hear.
+//! The watch of a whole tree, which feeds the watches of all clients of a node.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -16,19 +16,19 @@ use tokio::time::Instant;
 
 use super::table::{Happened, Kind, Reader, Table, Told};
 
-/// The only watch that it has.
+/// The id of the single underlying watch.
 const WATCH: u64 = 0;
 
-/// One watch of a tree, and who hears from it.
+/// The watch of a tree, with the table of client watches.
 pub(in super::super) struct Lane {
     frontend: Frontend,
     root: Bytes,
     table: Mutex<Table>,
     stands: AtomicBool,
     opening: tokio::sync::Mutex<()>,
-    /// All up to this revision has been told.
+    /// The revision up to which all events have been dispatched.
     through: watch::Sender<u64>,
-    /// The highest revision that somebody waits for.
+    /// The highest revision that a request is waiting for.
     wanted: watch::Sender<u64>,
 }
 
@@ -46,10 +46,10 @@ impl Lane {
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().expect("no panic under this lock")
+        self.table.lock().expect("the mutex is not poisoned")
     }
 
-    /// Begins to watch, unless it does: whatever is read afterwards misses nothing.
+    /// Starts the tree watch unless it is running. No change after a subsequent read is missed.
     pub(in super::super) async fn stand(
         self: &Arc<Lane>,
         deadline: Instant,
@@ -98,12 +98,12 @@ impl Lane {
                     });
                 }
                 WatchUpdate::Ended(end) => {
-                    tracing::debug!(?end, "the watch of a tree begins anew");
+                    tracing::debug!(?end, "the ZooKeeper tree watch ended; restarting on demand");
                     break;
                 }
             }
         }
-        // Something may be missing: those who watch come back, and look themselves.
+        // Events may have been lost. Disconnect the watchers, so that they reconnect and restore their watches.
         self.stands.store(false, Ordering::Release);
         self.lock().cut_all();
     }
@@ -113,7 +113,7 @@ impl Lane {
         if table.len() == 0 {
             return;
         }
-        // Of one revision nodes first, and then those above them, whose children have changed.
+        // Within a revision, dispatch the znodes' own events first, and then their parents' child events.
         for together in events.chunk_by(|one, other| one.revision == other.revision) {
             for is_directory in [false, true] {
                 for event in together {
@@ -147,7 +147,7 @@ impl Lane {
         };
         let whats: &[EventType] = match &event.record {
             None if shown.znode.is_some() => &[EventType::NodeDeleted],
-            // With its node.
+            // A directory record is deleted together with its znode.
             None => &[],
             Some(record) => match (&record.znode, &record.directory) {
                 (Some(_), _) if record.create_revision == event.revision => {
@@ -162,7 +162,7 @@ impl Lane {
                 (None, Some(known)) if known.child_revision == event.revision => {
                     &[EventType::NodeChildrenChanged]
                 }
-                // Another ACL.
+                // Only the ACL changed.
                 _ => &[],
             },
         };
@@ -172,33 +172,34 @@ impl Lane {
         }
     }
 
-    /// Waits until all up to a revision, which was granted, has been told.
+    /// Waits until all events up to a granted revision have been dispatched.
     pub(in super::super) async fn reach(&self, revision: u64) {
         let mut through = self.through.subscribe();
         if *through.borrow_and_update() >= revision {
             return;
         }
-        // If nobody listens, those who watch are being cut.
+        // If the tree watch has ended, the watchers are being disconnected.
         self.wanted.send_if_modified(|wanted| {
             let is_higher = revision > *wanted;
             *wanted = revision.max(*wanted);
             is_higher
         });
-        // The sender lives as long as this.
+        // The sender lives as long as `self`.
         _ = through.wait_for(|through| *through >= revision).await;
     }
 
-    /// A read begins whose answer sets a watch.
+    /// Registers a pending watch before the read that sets it.
     pub(in super::super) fn expect(&self, reader: &Reader, path: &str, kind: Kind) {
         self.lock().add(reader, path, kind, 0, true);
     }
 
-    /// It doesn't.
+    /// Removes a pending watch whose read did not set it.
     pub(in super::super) fn give_up(&self, reader: &Reader, path: &str, kind: Kind) {
         self.lock().take_kept(reader, path, kind);
     }
 
-    /// Its answer is written, and has shown all up to `seen`: the watch stands, or hears of what has happened since.
+    /// Activates a pending watch after its response, which reflects revision `seen`, was written. If a newer event is
+    /// already buffered, returns that event instead.
     pub(in super::super) fn settle(
         &self,
         reader: &Reader,
@@ -216,7 +217,7 @@ impl Lane {
         None
     }
 
-    /// Adds a watch that hears of all above a revision.
+    /// Adds an active watch for events above revision `seen`.
     pub(in super::super) fn add(&self, reader: &Reader, path: &str, kind: Kind, seen: u64) {
         self.lock().add(reader, path, kind, seen, false);
     }
@@ -235,7 +236,7 @@ impl Lane {
         self.lock().leave(reader);
     }
 
-    /// A client has shown who it is.
+    /// Updates a connection's identity after it has authenticated.
     pub(in super::super) fn identify(
         &self,
         reader: &mut Reader,
@@ -246,7 +247,7 @@ impl Lane {
         self.lock().identify(reader);
     }
 
-    /// Connections that watch, paths that are watched, and watches.
+    /// Returns the numbers of watching connections, watched paths and watches.
     pub(in super::super) fn count(&self) -> (usize, usize, usize) {
         let table = self.lock();
         let (readers, paths) = table.sizes();

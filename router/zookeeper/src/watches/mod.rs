@@ -1,11 +1,13 @@
-//! Watches of ZooKeeper's clients: one watch of the whole tree for all clients of a node, and a table of who wants to hear what.
+//! ZooKeeper watches. One watch of the whole tree serves all clients of a node, and a table maps paths to their
+//! watchers.
 //!
 //! ```text
-//!  a read that sets a watch:  stand ─▶ expect ─▶ read ─▶ reach what it shows ─▶ answer ─▶ settle
-//!                                        ╰─ what happens from here on is kept ──────────────▲ and told if it wasn't shown
+//!  a read that sets a watch:  start ─▶ register as pending ─▶ read ─▶ wait for events ─▶ respond ─▶ activate
+//!                                        ╰─ later events are buffered ────────────────────────────────▲ and sent if newer
 //! ```
 //!
-//! Invariant: an event is told before every answer that shows its revision or a later one. Recipes for locks rest on it.
+//! Invariant: an event is sent before any response that reflects its revision or a later one. Lock recipes depend on
+//! this.
 
 mod again;
 mod lane;

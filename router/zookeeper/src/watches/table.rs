@@ -1,4 +1,4 @@
-//! Who wants to hear what. Pure, but for the queues that events go into.
+//! The table of client watches. It is pure, except for the queues that receive events.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -16,19 +16,19 @@ use tokio_util::sync::CancellationToken;
 use crate::acl::is_super;
 use crate::metrics::WATCHES;
 
-/// Events that are kept for a watch whose read is under way: a connection that needs more is closed.
+/// The maximum number of events buffered for a pending watch. A connection that exceeds it is closed.
 const KEPT_MAX: usize = 1000;
 
-/// What a watch is about.
+/// The type of a watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(in super::super) enum Kind {
-    /// A node and its data, once.
+    /// A one-time watch on a znode's existence and data.
     Data,
-    /// A node's children, once.
+    /// A one-time watch on a znode's children.
     Child,
-    /// A node, its data and its children, from now on.
+    /// A persistent watch on a znode, its data and its children.
     Persistent,
-    /// A node and all below it, from now on.
+    /// A persistent watch on a znode and all its descendants.
     Recursive,
 }
 
@@ -52,7 +52,7 @@ impl Kind {
     }
 }
 
-/// An event that a client hears of.
+/// A watch event to send to a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in super::super) struct Told {
     pub(in super::super) revision: u64,
@@ -60,16 +60,16 @@ pub(in super::super) struct Told {
     pub(in super::super) path: Arc<str>,
 }
 
-/// A connection that may watch.
+/// A connection that can set watches.
 #[derive(Clone)]
 pub(in super::super) struct Reader {
     pub(super) number: u64,
     events: mpsc::Sender<Told>,
-    /// Ends the connection: its client comes back, and sets its watches again.
+    /// Closes the connection. The client then reconnects and restores its watches.
     pub(super) cut: CancellationToken,
     frontend: Frontend,
     ids: Arc<[ZnodeId]>,
-    /// Its watches, as the table counts them.
+    /// The number of this connection's watches in the table.
     watches: Arc<AtomicUsize>,
 }
 
@@ -91,7 +91,7 @@ impl Reader {
         }
     }
 
-    /// Whether it watches anything; if not, all that it was to hear waits in its queue.
+    /// Whether the connection has any watch. If not, all its events are already in its queue.
     pub(in super::super) fn watches(&self) -> bool {
         self.watches.load(Ordering::Acquire) > 0
     }
@@ -101,7 +101,7 @@ impl Reader {
         self.ids = ids.into();
     }
 
-    /// Whether it may know of a node.
+    /// Whether the client has read permission on a znode.
     fn may_hear(&self, key: &[u8], acl: &[ZnodeAcl]) -> bool {
         (is_super(&self.ids) || znode::allows(acl, &self.ids, permission::READ))
             && !matches!(
@@ -116,14 +116,15 @@ impl Reader {
         }
     }
 
-    /// Tells what a watch hears of, unless another one has; whether the watch stays.
+    /// Delivers an event to a watch, unless another watch of the connection has received it. Returns whether the watch
+    /// remains.
     fn stays(&self, watch: &mut Watch, happened: &Happened<'_>, heard: &mut HashSet<u64>) -> bool {
         let told = Told {
             revision: happened.revision,
             what: happened.what,
             path: happened.path.clone(),
         };
-        // Also if the client may not know of it, a watch that hears once has heard.
+        // A one-time watch is consumed even if the client lacks permission to see the event.
         let may_hear = self.may_hear(happened.key, happened.acl);
         if let Some(kept) = &mut watch.kept {
             match kept.len() < KEPT_MAX {
@@ -142,19 +143,19 @@ impl Reader {
 /// A watch.
 struct Watch {
     kind: Kind,
-    /// What has happened since its read began; `None`: its answer is written.
+    /// The events buffered since the watch's read began, or `None` once the response is written.
     kept: Option<Vec<Told>>,
-    /// Nothing at or below this revision is told.
+    /// Events at or below this revision are ignored.
     seen: u64,
 }
 
-/// A connection with what it watches.
+/// A connection with its watches.
 struct Known {
     reader: Reader,
     watches: HashMap<Arc<str>, Vec<Watch>>,
 }
 
-/// What has happened to a node.
+/// A change to a znode.
 pub(super) struct Happened<'a> {
     pub(super) key: &'a [u8],
     pub(super) path: Arc<str>,
@@ -163,15 +164,15 @@ pub(super) struct Happened<'a> {
     pub(super) acl: &'a [ZnodeAcl],
 }
 
-/// All watches of a node's clients.
+/// The watches of all clients of a node.
 ///
-/// Many may watch one node, and one may watch many: neither is looked through for the sake of a single watch.
+/// A znode may have many watchers and a connection many watches, so an operation on a single watch scans neither.
 pub(super) struct Table {
     known: HashMap<u64, Known>,
-    /// Who watches a path.
+    /// The connections that watch each path.
     paths: HashMap<Arc<str>, HashSet<u64>>,
     count: usize,
-    /// Of those, the ones with all below.
+    /// The number of recursive watches.
     recursive: usize,
     shown: Gauge,
 }
@@ -191,12 +192,12 @@ impl Table {
         self.count
     }
 
-    /// Connections that watch, and paths that are watched.
+    /// Returns the numbers of watching connections and watched paths.
     pub(super) fn sizes(&self) -> (usize, usize) {
         (self.known.len(), self.paths.len())
     }
 
-    /// Adds a watch; `kept`: its read is under way.
+    /// Adds a watch. `kept` marks it as pending, with its read still in flight.
     pub(super) fn add(&mut self, reader: &Reader, path: &str, kind: Kind, seen: u64, kept: bool) {
         let path = match self.paths.get_key_value(path) {
             Some((path, _)) => path.clone(),
@@ -211,7 +212,7 @@ impl Table {
         if !kept && watches.iter().any(is_same) {
             return;
         }
-        // Most have one, and there are many of them.
+        // Most paths have a single watch per connection, and there are many paths.
         watches.reserve_exact(1);
         watches.push(Watch {
             kind,
@@ -225,14 +226,14 @@ impl Table {
         self.shown.set(self.count as f64);
     }
 
-    /// Takes out the oldest watch whose read is under way; what has happened meanwhile.
+    /// Removes the oldest pending watch and returns its buffered events.
     pub(super) fn take_kept(&mut self, reader: &Reader, path: &str, kind: Kind) -> Vec<Told> {
         let is_it = |watch: &Watch| watch.kind == kind && watch.kept.is_some();
         let watch = self.remove(reader, path, is_it);
         watch.and_then(|watch| watch.kept).unwrap_or_default()
     }
 
-    /// Takes out the oldest watch of a path that is meant.
+    /// Removes the oldest matching watch on a path.
     fn remove(
         &mut self,
         reader: &Reader,
@@ -251,7 +252,7 @@ impl Table {
         Some(watch)
     }
 
-    /// A reader doesn't watch a path any more.
+    /// Removes a connection from a path's watchers.
     fn forget(&mut self, reader: u64, path: &str) {
         if let Some(readers) = self.paths.get_mut(path) {
             readers.remove(&reader);
@@ -267,7 +268,7 @@ impl Table {
         self.shown.set(self.count as f64);
     }
 
-    /// Whether a reader has a watch of one of some kinds; `removes` it, and those of the other kinds.
+    /// Whether a connection has a watch of one of the given kinds. With `removes`, all such watches are removed.
     pub(super) fn has(
         &mut self,
         reader: &Reader,
@@ -288,7 +289,7 @@ impl Table {
         found
     }
 
-    /// Takes out all that a connection has.
+    /// Removes all watches of a connection.
     pub(super) fn leave(&mut self, reader: u64) {
         let Some(known) = self.known.remove(&reader) else {
             return;
@@ -309,14 +310,14 @@ impl Table {
         }
     }
 
-    /// Ends the connections of all who watch.
+    /// Closes all connections that have watches.
     pub(super) fn cut_all(&mut self) {
         for known in self.known.values() {
             known.reader.cut.cancel();
         }
     }
 
-    /// Tells everybody who wants to hear of it, each once.
+    /// Delivers an event to all matching watches, once per connection.
     pub(super) fn tell(&mut self, happened: &Happened<'_>) {
         let mut heard = HashSet::new();
         self.tell_at(&happened.path, happened, false, &mut heard);
@@ -362,7 +363,7 @@ impl Table {
             if !stays {
                 known.watches.remove(path);
             }
-            // Only now: until then it waits for what it is to hear.
+            // Decrement only after queuing the event, because a connection without watches does not wait for events.
             known.reader.watches.fetch_sub(less, Ordering::Release);
             gone += less;
             stays

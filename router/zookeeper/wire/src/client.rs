@@ -1,4 +1,4 @@
-//! A client: one connection with its session, one request after the other or many at once.
+//! A minimal client: one connection with one session, and optional pipelining.
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,7 +12,7 @@ use crate::messages::{ConnectRequest, ConnectResponse, ReplyHeader, WatcherEvent
 use crate::request::{Answer, Request};
 use crate::{Code, FRAME_BYTES_MAX, xid};
 
-/// A session on one connection. Its answers must be read in the order of its requests.
+/// A session on one connection. Responses must be read in request order.
 #[derive(Debug)]
 pub struct Client {
     stream: TcpStream,
@@ -20,23 +20,26 @@ pub struct Client {
     out: Vec<u8>,
     next: i32,
     asked: VecDeque<(i32, Request)>,
-    /// Events that came before the answers that were read.
+    /// The events that arrived while reading responses.
     events: VecDeque<(i64, WatcherEvent)>,
     session: ConnectResponse,
     zxid: i64,
 }
 
-/// What a server said of a request.
+/// The server's response to a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reply {
-    /// The revision in its header.
+    /// The zxid in the response header.
     pub zxid: i64,
-    /// The answer, or why there is none.
+    /// The response body, or the error code.
     pub answer: Result<Answer, Code>,
 }
 
 fn malformed(_: Malformed) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "the server sent something else")
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        "unexpected message from the server",
+    )
 }
 
 impl Client {
@@ -44,16 +47,17 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Nobody is there, or it doesn't speak this protocol.
+    /// The connection fails, or the server does not speak the ZooKeeper protocol.
     pub async fn open(address: &str, timeout_ms: i32) -> io::Result<Client> {
         Client::resume(address, timeout_ms, None).await
     }
 
-    /// Opens a connection for a session that there is; it may be over (`timeout_ms` is 0 then).
+    /// Opens a connection for an existing session. If the session has expired, the returned session's `timeout_ms` is
+    /// 0.
     ///
     /// # Errors
     ///
-    /// As [`open`](Self::open).
+    /// The same as for [`open`](Self::open).
     pub async fn resume(
         address: &str,
         timeout_ms: i32,
@@ -91,17 +95,17 @@ impl Client {
         Ok(client)
     }
 
-    /// The session, as the server gave it.
+    /// Returns the server's response to the session handshake.
     pub fn session(&self) -> &ConnectResponse {
         &self.session
     }
 
-    /// The highest revision that it has seen.
+    /// Returns the highest zxid that the client has seen.
     pub fn zxid(&self) -> i64 {
         self.zxid
     }
 
-    /// Writes a request down; it is sent with the next [`flush`](Self::flush).
+    /// Buffers a request, which the next [`flush`](Self::flush) sends.
     pub fn ask(&mut self, request: Request) {
         let number = match &request {
             Request::Ping => xid::PING,
@@ -120,22 +124,22 @@ impl Client {
         self.asked.push_back((number, request));
     }
 
-    /// Sends what was written down.
+    /// Sends the buffered requests.
     ///
     /// # Errors
     ///
-    /// The connection is gone.
+    /// The connection is closed.
     pub async fn flush(&mut self) -> io::Result<()> {
         self.stream.write_all(&self.out).await?;
         self.out.clear();
         Ok(())
     }
 
-    /// The answer to the oldest request that has none.
+    /// Returns the response to the oldest outstanding request.
     ///
     /// # Errors
     ///
-    /// The connection is gone, or the server sent something else.
+    /// The connection is closed, or the server sent an unexpected message.
     pub async fn answer(&mut self) -> io::Result<Reply> {
         loop {
             let mut input = Input::new(self.receive().await?);
@@ -161,22 +165,22 @@ impl Client {
         }
     }
 
-    /// Asks, and waits for the answer.
+    /// Sends a request and waits for its response.
     ///
     /// # Errors
     ///
-    /// As [`answer`](Self::answer).
+    /// The same as for [`answer`](Self::answer).
     pub async fn call(&mut self, request: Request) -> io::Result<Reply> {
         self.ask(request);
         self.flush().await?;
         self.answer().await
     }
 
-    /// The next event, which may have come long ago, with its revision.
+    /// Returns the next watch event, which may already be buffered, with its zxid.
     ///
     /// # Errors
     ///
-    /// The connection is gone, or an answer came that nobody waits for.
+    /// The connection is closed, or an unexpected response arrived.
     pub async fn event(&mut self) -> io::Result<(i64, WatcherEvent)> {
         if let Some(event) = self.events.pop_front() {
             return Ok(event);
@@ -192,7 +196,7 @@ impl Client {
         }
     }
 
-    /// Events that have come before the answers that were read.
+    /// Removes and returns the events that arrived while reading responses.
     pub fn told(&mut self) -> Vec<WatcherEvent> {
         self.events.drain(..).map(|(_, event)| event).collect()
     }

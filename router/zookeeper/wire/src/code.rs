@@ -1,4 +1,4 @@
-//! Numbers with a meaning.
+//! The protocol's numeric codes.
 
 macro_rules! numbers {
     ($(#[$about:meta])* $name:ident { $($(#[$what:meta])* $variant:ident = $number:literal,)* }) => {
@@ -9,12 +9,12 @@ macro_rules! numbers {
         }
 
         impl $name {
-            /// As it stands in a message.
+            /// Returns the number used on the wire.
             pub const fn number(self) -> i32 {
                 match self { $($name::$variant => $number,)* }
             }
 
-            /// What a number stands for.
+            /// Returns the variant for a number, if it is known.
             pub fn of(number: i32) -> Option<$name> {
                 match number { $($number => Some($name::$variant),)* _ => None }
             }
@@ -23,71 +23,71 @@ macro_rules! numbers {
 }
 
 numbers! {
-    /// What came of a request.
+    /// The result code of a request.
     Code {
-        /// It was done.
+        /// The request succeeded.
         Ok = 0,
-        /// The server can't go on with it.
+        /// The server failed to process the request.
         SystemError = -1,
-        /// A step of a `multi` that wasn't tried, as one before it was refused.
+        /// A step of a `multi` was skipped because an earlier step failed.
         RuntimeInconsistency = -2,
-        /// The message can't be read.
+        /// The message could not be decoded.
         MarshallingError = -5,
-        /// There is no such operation here.
+        /// The operation is not supported.
         Unimplemented = -6,
-        /// It makes no sense.
+        /// The arguments are invalid.
         BadArguments = -8,
-        /// No node has the path.
+        /// The znode does not exist.
         NoNode = -101,
-        /// The ACL doesn't allow it.
+        /// The ACL denies the operation.
         NoAuth = -102,
-        /// The node has another version.
+        /// The znode's version does not match.
         BadVersion = -103,
-        /// Nodes that go with their session have no children.
+        /// Ephemeral znodes cannot have children.
         NoChildrenForEphemerals = -108,
-        /// A node has the path already.
+        /// The znode already exists.
         NodeExists = -110,
-        /// The node has children.
+        /// The znode has children.
         NotEmpty = -111,
-        /// The session is over.
+        /// The session has expired.
         SessionExpired = -112,
-        /// The ACL makes no sense.
+        /// The ACL is invalid.
         InvalidAcl = -114,
-        /// Somebody isn't who they say.
+        /// Authentication failed.
         AuthFailed = -115,
-        /// The session is another connection's.
+        /// The session has moved to another connection.
         SessionMoved = -118,
         /// There is no such watch.
         NoWatcher = -121,
-        /// Servers are no business of this protocol.
+        /// Reconfiguration through this protocol is disabled.
         ReconfigDisabled = -123,
-        /// There is no room below a prefix.
+        /// The quota on a prefix is exceeded.
         QuotaExceeded = -125,
-        /// Too many requests.
+        /// The request was throttled.
         Throttled = -127,
     }
 }
 
 numbers! {
-    /// What happened to a node.
+    /// The type of a watch event.
     EventType {
-        /// Of the connection.
+        /// The event concerns the connection and not a znode.
         None = -1,
-        /// It is there.
+        /// The znode was created.
         NodeCreated = 1,
-        /// It is gone.
+        /// The znode was deleted.
         NodeDeleted = 2,
-        /// It has other data.
+        /// The znode's data changed.
         NodeDataChanged = 3,
-        /// A child has come or gone.
+        /// A child was created or deleted.
         NodeChildrenChanged = 4,
     }
 }
 
 numbers! {
-    /// The state of a session, as events tell it.
+    /// The session state that watch events report.
     KeeperState {
-        /// There is a connection.
+        /// The client is connected.
         SyncConnected = 3,
     }
 }

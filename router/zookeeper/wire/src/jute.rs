@@ -1,23 +1,23 @@
-//! Jute, ZooKeeper's encoding: big-endian numbers, and a length before everything of no fixed size.
+//! Jute, ZooKeeper's encoding: big-endian numbers, and a length prefix for every variable-size value.
 
 use bytes::{Buf, Bytes};
 
-/// Bytes that aren't the message that they should be.
+/// The bytes are not a valid message of the expected type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a malformed message")]
+#[error("malformed message")]
 pub struct Malformed;
 
-/// The rest of a message that is being read.
+/// The unread remainder of a message.
 #[derive(Debug)]
 pub struct Input(Bytes);
 
 impl Input {
-    /// All of a message.
+    /// Wraps a complete message.
     pub fn new(bytes: Bytes) -> Input {
         Input(bytes)
     }
 
-    /// Whether nothing is left.
+    /// Whether all bytes have been read.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -30,16 +30,16 @@ impl Input {
     }
 }
 
-/// Something that can be in a message.
+/// A value with a jute encoding.
 pub trait Jute: Sized {
-    /// Takes one off what is left of a message.
+    /// Decodes one value from the input.
     ///
     /// # Errors
     ///
-    /// There is none.
+    /// The input is truncated or invalid.
     fn read(input: &mut Input) -> Result<Self, Malformed>;
 
-    /// Writes it behind what is there.
+    /// Appends the encoded value to `out`.
     fn write(&self, out: &mut Vec<u8>);
 }
 
@@ -74,11 +74,11 @@ impl Jute for bool {
 }
 
 fn write_length(length: usize, out: &mut Vec<u8>) {
-    // Nothing that is written here comes near 2 GiB.
+    // No value written here comes near 2 GiB.
     i32::try_from(length).unwrap_or(i32::MAX).write(out);
 }
 
-/// A buffer; there may be none, which isn't the same as an empty one.
+/// A buffer, which may be null. A null buffer differs from an empty one.
 impl Jute for Option<Bytes> {
     fn read(input: &mut Input) -> Result<Option<Bytes>, Malformed> {
         match i32::read(input)? {
@@ -116,7 +116,7 @@ impl Jute for String {
 impl<T: Jute> Jute for Vec<T> {
     fn read(input: &mut Input) -> Result<Vec<T>, Malformed> {
         let count = i32::read(input)?;
-        // Not made as large as the count says: the message may be much shorter.
+        // Do not preallocate from the untrusted count, because the message may be much shorter.
         let mut items = Vec::new();
         for _ in 0..count {
             items.push(T::read(input)?);
@@ -130,7 +130,7 @@ impl<T: Jute> Jute for Vec<T> {
     }
 }
 
-/// Writes a message behind what is there, with its length before it.
+/// Appends a length-prefixed message to `out`.
 pub fn frame(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     let begin = out.len();
     out.extend_from_slice(&[0; 4]);
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_that_lie_are_refused_before_anything_is_made_for_them() {
+    fn invalid_lengths_are_rejected_before_allocation() {
         for bytes in [
             &b"\x7f\xff\xff\xff"[..],
             b"\xff\xff\xff\xfe",

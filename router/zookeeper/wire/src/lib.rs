@@ -1,10 +1,10 @@
-//! ZooKeeper's protocol: its messages, as they go over a connection in both directions.
+//! The messages of the ZooKeeper protocol, for both directions of a connection.
 //!
 //! ```text
-//!  client ── ConnectRequest ─▶ server      each behind its length, in jute (`jute`)
+//!  client ── ConnectRequest ─▶ server      each length-prefixed and encoded in jute (`jute`)
 //!         ◀─ ConnectResponse ──
-//!         ── xid, Request ────▶            many may be under way; answers come in their order
-//!         ◀─ ReplyHeader, Answer, or a WatcherEvent at any time
+//!         ── xid, Request ────▶            requests may be pipelined; responses keep their order
+//!         ◀─ ReplyHeader and response, or a WatcherEvent at any time
 //! ```
 //!
 //! ```
@@ -13,10 +13,10 @@
 //! // exists("/a", watch)
 //! let mut input = Input::new(b"\0\0\0\x02/a\x01"[..].into());
 //! let request = Request::read(3, &mut input).unwrap();
-//! assert!(matches!(request, Request::Exists(asked) if asked.path == "/a" && asked.watch));
+//! assert!(matches!(request, Request::Exists(read) if read.path == "/a" && read.watch));
 //! ```
 //!
-//! Deliberately absent: whatever a server does with them.
+//! The crate contains no server logic.
 
 #[cfg(feature = "client")]
 pub mod client;
@@ -30,16 +30,16 @@ pub use code::{Code, EventType, KeeperState};
 pub use messages::*;
 pub use request::{Answer, Done, Request, operation};
 
-/// The longest message, unless a server is told otherwise (`jute.maxbuffer`).
+/// The default maximum message size (`jute.maxbuffer`).
 pub const FRAME_BYTES_MAX: usize = 0xfffff;
-/// Answers to these come with these numbers: events, pings, who somebody is, and watches that are set again.
+/// The reserved xids for watch events, pings, authentication and `setWatches`.
 pub mod xid {
-    /// Of an event.
+    /// The xid of a watch event.
     pub const EVENT: i32 = -1;
-    /// Of a ping and its answer.
+    /// The xid of a ping and its response.
     pub const PING: i32 = -2;
-    /// Of an `auth` and its answer.
+    /// The xid of an `auth` request and its response.
     pub const AUTH: i32 = -4;
-    /// Of `setWatches` and its answer.
+    /// The xid of a `setWatches` request and its response.
     pub const SET_WATCHES: i32 = -8;
 }

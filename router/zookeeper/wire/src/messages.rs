@@ -1,4 +1,4 @@
-//! The records that messages consist of, as the protocol orders their fields.
+//! The protocol's records, with their fields in wire order.
 
 use bytes::Bytes;
 
@@ -27,187 +27,187 @@ macro_rules! records {
 }
 
 records! {
-    /// The first message of a client. A byte may follow that says whether a server will do that only reads.
+    /// A client's first message. An optional trailing byte says whether the client accepts a read-only server.
     ConnectRequest {
-        /// 0.
+        /// The protocol version, 0.
         protocol: i32,
-        /// The highest revision that the client has seen.
+        /// The highest zxid that the client has seen.
         last_zxid: i64,
-        /// The life of its session without a sign of life, in ms.
+        /// The requested session timeout, in milliseconds.
         timeout_ms: i32,
-        /// 0: a new one.
+        /// The session to resume, or 0 for a new session.
         session: i64,
-        /// What the server gave with the session.
+        /// The password that the server issued with the session.
         password: Option<Bytes>,
     }
-    /// The answer to it. A byte may follow as well.
+    /// The response to a `ConnectRequest`. It may also have a trailing read-only byte.
     ConnectResponse {
-        /// 0.
+        /// The protocol version, 0.
         protocol: i32,
-        /// 0: the session is over.
+        /// The negotiated session timeout in milliseconds, or 0 if the session has expired.
         timeout_ms: i32,
-        /// The session.
+        /// The session id.
         session: i64,
-        /// What another connection must show to speak for it.
+        /// The password that a new connection must present to resume the session.
         password: Option<Bytes>,
     }
-    /// What every answer but the first begins with.
+    /// The header of every response after the handshake.
     ReplyHeader {
-        /// That of the request.
+        /// The xid of the request.
         xid: i32,
-        /// The highest revision that the client knows of from now on.
+        /// The highest zxid that the client has seen, including this response.
         zxid: i64,
-        /// A [`Code`](crate::Code). If it isn't 0, nothing follows.
+        /// The result [`Code`](crate::Code). A response with a non-zero code has no body.
         error: i32,
     }
-    /// What is known of a node.
+    /// The metadata of a znode.
     Stat {
-        /// When it was created.
+        /// The zxid of the znode's creation.
         czxid: i64,
-        /// When its data were changed last.
+        /// The zxid of the last data change.
         mzxid: i64,
-        /// When it was created, in ms of Unix time.
+        /// The creation time, in Unix milliseconds.
         ctime: i64,
-        /// When its data were changed last, in ms of Unix time.
+        /// The time of the last data change, in Unix milliseconds.
         mtime: i64,
-        /// Changes of its data.
+        /// The number of data changes.
         version: i32,
-        /// Changes of its children.
+        /// The number of changes to the children.
         cversion: i32,
-        /// Changes of its ACL.
+        /// The number of ACL changes.
         aversion: i32,
-        /// The session that it goes with; 0: none.
+        /// The session that owns an ephemeral znode, or 0.
         ephemeral_owner: i64,
-        /// Bytes.
+        /// The length of the data, in bytes.
         data_length: i32,
-        /// Those that there are.
+        /// The number of children.
         children: i32,
-        /// When a child came or went last.
+        /// The zxid of the last creation or deletion of a child.
         pzxid: i64,
     }
     /// An entry of an ACL.
     Acl {
-        /// A sum: 1 read, 2 write, 4 create, 8 delete, 16 admin.
+        /// A bit set: 1 read, 2 write, 4 create, 8 delete, 16 admin.
         permissions: i32,
-        /// How it is shown who somebody is.
+        /// The authentication scheme.
         scheme: String,
-        /// Who.
+        /// The identity within the scheme.
         id: String,
     }
-    /// `create`, `create2` and `createContainer`.
+    /// The arguments of `create`, `create2` and `createContainer`.
     Create {
-        /// The node's, or the beginning of it.
+        /// The znode's path, or the path prefix of a sequential znode.
         path: String,
-        /// Its first data.
+        /// The initial data.
         data: Option<Bytes>,
-        /// Who may do what with it.
+        /// The znode's ACL.
         acl: Vec<Acl>,
-        /// The kind of node.
+        /// The create mode.
         flags: i32,
     }
-    /// `createTTL`.
+    /// The arguments of `createTTL`.
     CreateTtl {
-        /// All but the time.
+        /// The arguments shared with `create`.
         create: Create,
-        /// In ms.
+        /// The TTL, in milliseconds.
         ttl_ms: i64,
     }
-    /// `delete` and `check`.
+    /// The arguments of `delete` and `check`.
     Versioned {
-        /// The node's.
+        /// The znode's path.
         path: String,
-        /// -1: any.
+        /// The expected version, or -1 for any.
         version: i32,
     }
-    /// `exists`, `getData`, `getChildren` and `getChildren2`.
+    /// The arguments of `exists`, `getData`, `getChildren` and `getChildren2`.
     Read {
-        /// The node's.
+        /// The znode's path.
         path: String,
-        /// Whether the client wants to hear of the next change.
+        /// Whether to set a one-time watch.
         watch: bool,
     }
-    /// `setData`.
+    /// The arguments of `setData`.
     SetData {
-        /// The node's.
+        /// The znode's path.
         path: String,
-        /// Its new data.
+        /// The new data.
         data: Option<Bytes>,
-        /// -1: any.
+        /// The expected version, or -1 for any.
         version: i32,
     }
-    /// `setACL`.
+    /// The arguments of `setACL`.
     SetAcl {
-        /// The node's.
+        /// The znode's path.
         path: String,
-        /// Its new one.
+        /// The new ACL.
         acl: Vec<Acl>,
-        /// Of the ACL; -1: any.
+        /// The expected ACL version, or -1 for any.
         version: i32,
     }
-    /// `sync`, `getACL`, `getEphemerals`, `getAllChildrenNumber`: a path and nothing else.
+    /// The argument of `sync`, `getACL`, `getEphemerals` and `getAllChildrenNumber`.
     Path {
-        /// The node's, or what nodes begin with.
+        /// The znode's path, or a path prefix for `getEphemerals`.
         path: String,
     }
-    /// `addWatch`, `checkWatches` and `removeWatches`.
+    /// The arguments of `addWatch`, `checkWatches` and `removeWatches`.
     WatchOf {
-        /// The node's.
+        /// The znode's path.
         path: String,
-        /// Which kind of watch.
+        /// The watch mode or watcher type.
         kind: i32,
     }
-    /// `setWatches`: what a client watched before its connection was cut.
+    /// The arguments of `setWatches`: the watches that a client had before it reconnected.
     SetWatches {
-        /// The highest revision that it has seen.
+        /// The highest zxid that the client has seen.
         seen: i64,
-        /// Nodes whose data it has read.
+        /// The paths with a data watch.
         data: Vec<String>,
-        /// Nodes that weren't there.
+        /// The paths with a watch on a znode that did not exist.
         exist: Vec<String>,
-        /// Nodes whose children it has read.
+        /// The paths with a child watch.
         child: Vec<String>,
     }
-    /// `setWatches2`.
+    /// The arguments of `setWatches2`.
     SetWatches2 {
-        /// As before.
+        /// The one-time watches, as in `setWatches`.
         once: SetWatches,
-        /// Nodes that are watched until it says otherwise.
+        /// The paths with a persistent watch.
         persistent: Vec<String>,
-        /// The same with all below.
+        /// The paths with a persistent recursive watch.
         recursive: Vec<String>,
     }
-    /// `auth`.
+    /// The arguments of `auth`.
     Auth {
-        /// 0.
+        /// Always 0.
         kind: i32,
-        /// How it is shown who somebody is.
+        /// The authentication scheme.
         scheme: String,
-        /// What shows it.
+        /// The credentials.
         proof: Option<Bytes>,
     }
-    /// A message that answers nothing: something has happened.
+    /// A watch event, which the server sends without a request.
     WatcherEvent {
         /// An [`EventType`](crate::EventType).
         kind: i32,
         /// A [`KeeperState`](crate::KeeperState).
         state: i32,
-        /// The node's.
+        /// The znode's path.
         path: String,
     }
-    /// Somebody, as `whoAmI` tells it.
+    /// An identity, as returned by `whoAmI`.
     ClientInfo {
-        /// How it was shown.
+        /// The authentication scheme.
         scheme: String,
-        /// Who.
+        /// The user name.
         user: String,
     }
-    /// What stands before each step of a `multi`, and before each of its answers.
+    /// The header before each step of a `multi`, and before each step's result.
     MultiHeader {
         /// An [`operation`](crate::operation), or -1.
         kind: i32,
-        /// Nothing follows.
+        /// Whether this header terminates the list.
         done: bool,
-        /// Of an answer: a [`Code`](crate::Code).
+        /// For a result, its [`Code`](crate::Code).
         error: i32,
     }
 }

@@ -1,6 +1,6 @@
-//! Paths of nodes.
+//! Validation of znode paths.
 
-/// Whether a node can have a path. `is_sequential`: a number follows, so that it may end with a `/`.
+/// Whether a path is valid for a znode. With `is_sequential`, a number is appended, so the path may end with `/`.
 pub fn is_valid(path: &str, is_sequential: bool) -> bool {
     let Some(rest) = path.strip_prefix('/') else {
         return false;
@@ -15,7 +15,8 @@ pub fn is_valid(path: &str, is_sequential: bool) -> bool {
     rest.chars().all(is_allowed) && rest.split('/').all(|name| !matches!(name, "" | "." | ".."))
 }
 
-/// As ZooKeeper sees them, in units of 16 bits: what needs two of them isn't allowed either.
+/// Whether ZooKeeper allows a character. It checks UTF-16 code units, so characters that need a surrogate pair are
+/// rejected too.
 fn is_allowed(letter: char) -> bool {
     !matches!(letter, '\0'..='\x1f' | '\x7f'..='\u{9f}' | '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..)
 }
@@ -25,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_names_that_are_names_make_a_path() {
+    fn invalid_paths_are_rejected() {
         for path in ["/", "/a", "/a/b.c/..d", "/ä/語", "/a b"] {
             assert!(is_valid(path, false), "{path}");
         }

@@ -1,4 +1,4 @@
-//! Requests and what answers them.
+//! Requests and their responses.
 
 use bytes::Bytes;
 
@@ -9,7 +9,7 @@ use crate::messages::{
     SetWatches2, Stat, Versioned, WatchOf,
 };
 
-/// Numbers of operations that stand in more than one place.
+/// The operation codes that are used in more than one place.
 pub mod operation {
     /// `create`.
     pub const CREATE: i32 = 1;
@@ -29,34 +29,34 @@ pub mod operation {
     pub const CREATE_CONTAINER: i32 = 19;
     /// `createTTL`.
     pub const CREATE_TTL: i32 = 21;
-    /// A step of a `multi` that was refused.
+    /// A failed step of a `multi`.
     pub const ERROR: i32 = -1;
 }
 
 macro_rules! requests {
     ($($(#[$about:meta])* $name:ident($type:ty) = $number:literal,)*) => {
-        /// Something that a client asks for.
+        /// A client request.
         #[derive(Debug, Clone, PartialEq, Eq)]
         pub enum Request {
             $($(#[$about])* $name($type),)*
-            /// Several steps, all or none.
+            /// Executes several steps atomically.
             Multi(Vec<Request>),
-            /// Several reads, each for itself.
+            /// Executes several independent reads.
             MultiRead(Vec<Request>),
-            /// A sign of life.
+            /// A heartbeat.
             Ping,
-            /// Who the client has shown to be.
+            /// Returns the client's authenticated identities.
             WhoAmI,
-            /// The end of the session.
+            /// Closes the session.
             Close,
         }
 
         impl Request {
-            /// Reads what follows the number of an operation; `None`: there is no such operation.
+            /// Decodes the body of a request with the operation code `kind`. Returns `None` for an unknown operation.
             ///
             /// # Errors
             ///
-            /// It isn't what that operation needs.
+            /// The body is malformed.
             pub fn read_any(kind: i32, input: &mut Input) -> Result<Option<Request>, Malformed> {
                 Ok(Some(match kind {
                     $($number => Request::$name(Jute::read(input)?),)*
@@ -69,7 +69,7 @@ macro_rules! requests {
                 }))
             }
 
-            /// The number of its operation.
+            /// Returns the operation code.
             pub fn kind(&self) -> i32 {
                 match self {
                     $(Request::$name(_) => $number,)*
@@ -81,7 +81,7 @@ macro_rules! requests {
                 }
             }
 
-            /// Writes what follows that number.
+            /// Encodes the request body, which follows the operation code.
             pub fn write(&self, out: &mut Vec<u8>) {
                 match self {
                     $(Request::$name(asked) => asked.write(out),)*
@@ -100,49 +100,49 @@ macro_rules! requests {
 }
 
 requests! {
-    /// Creates a node; answered with its path.
+    /// Creates a znode and returns its path.
     Create(Create) = 1,
-    /// Deletes one without children.
+    /// Deletes a znode that has no children.
     Delete(Versioned) = 2,
-    /// Whether there is a node.
+    /// Checks whether a znode exists.
     Exists(Read) = 3,
-    /// Its data.
+    /// Returns a znode's data.
     GetData(Read) = 4,
-    /// Changes them.
+    /// Sets a znode's data.
     SetData(SetData) = 5,
-    /// Who may do what with it.
+    /// Returns a znode's ACL.
     GetAcl(Path) = 6,
-    /// Changes that.
+    /// Sets a znode's ACL.
     SetAcl(SetAcl) = 7,
-    /// The names of its children.
+    /// Returns the names of a znode's children.
     GetChildren(Read) = 8,
-    /// What is read after this is as new as this.
+    /// Ensures that later reads are at least as recent as this request.
     Sync(Path) = 9,
-    /// The names of its children, and what is known of it.
+    /// Returns the names of a znode's children and its stat.
     GetChildren2(Read) = 12,
-    /// Of a `multi`: goes on only if a node has a version.
+    /// Fails a `multi` unless a znode has the given version.
     Check(Versioned) = 13,
-    /// Creates a node; answered with what is known of it, too.
+    /// Creates a znode and returns its path and stat.
     Create2(Create) = 15,
-    /// Whether a watch stands.
+    /// Checks whether a watch is set.
     CheckWatches(WatchOf) = 17,
-    /// Ends one.
+    /// Removes watches.
     RemoveWatches(WatchOf) = 18,
-    /// Creates a node that goes after its last child.
+    /// Creates a container znode, which is deleted after its last child.
     CreateContainer(Create) = 19,
-    /// Creates a node that goes when it isn't used.
+    /// Creates a znode that is deleted once it has been unused for its TTL.
     CreateTtl(CreateTtl) = 21,
-    /// Shows who the client is.
+    /// Authenticates the client.
     Auth(Auth) = 100,
-    /// Sets the watches again that a connection had.
+    /// Restores the watches of a previous connection.
     SetWatches(SetWatches) = 101,
-    /// The nodes that go with the session.
+    /// Returns the session's ephemeral znodes.
     GetEphemerals(Path) = 103,
-    /// The number of all nodes below one.
+    /// Returns the number of a znode's descendants.
     GetAllChildrenNumber(Path) = 104,
-    /// As `SetWatches`, with those that stay.
+    /// Like `SetWatches`, including persistent watches.
     SetWatches2(SetWatches2) = 105,
-    /// Sets a watch that stays.
+    /// Sets a persistent watch.
     AddWatch(WatchOf) = 106,
 }
 
@@ -167,7 +167,7 @@ fn steps(input: &mut Input) -> Result<Vec<Request>, Malformed> {
         if header.done {
             return Ok(steps);
         }
-        // One in another would go on for ever.
+        // Reject a nested `multi`, which would allow unbounded recursion.
         if matches!(header.kind, 14 | 22) {
             return Err(Malformed);
         }
@@ -176,54 +176,54 @@ fn steps(input: &mut Input) -> Result<Vec<Request>, Malformed> {
 }
 
 impl Request {
-    /// Reads what follows the number of an operation.
+    /// Decodes the body of a request with the operation code `kind`.
     ///
     /// # Errors
     ///
-    /// There is no such operation, or it isn't what that needs.
+    /// The operation is unknown, or the body is malformed.
     pub fn read(kind: i32, input: &mut Input) -> Result<Request, Malformed> {
         Request::read_any(kind, input)?.ok_or(Malformed)
     }
 }
 
-/// What follows the header of an answer that is no error.
+/// The body of a successful response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// Nothing.
+    /// An empty body.
     Empty,
-    /// Of `create` and `sync`.
+    /// The response to `create` and `sync`.
     Path(String),
-    /// Of `create2` and its like.
+    /// The response to `create2`, `createContainer` and `createTTL`.
     Created(String, Stat),
-    /// Of `exists`, `setData` and `setACL`.
+    /// The response to `exists`, `setData` and `setACL`.
     Stat(Stat),
-    /// Of `getData`.
+    /// The response to `getData`.
     Data(Option<Bytes>, Stat),
-    /// Of `getACL`.
+    /// The response to `getACL`.
     Acl(Vec<Acl>, Stat),
-    /// Of `getChildren` and `getEphemerals`.
+    /// The response to `getChildren` and `getEphemerals`.
     Names(Vec<String>),
-    /// Of `getChildren2`.
+    /// The response to `getChildren2`.
     Children(Vec<String>, Stat),
-    /// Of `getAllChildrenNumber`.
+    /// The response to `getAllChildrenNumber`.
     Number(i32),
-    /// Of `whoAmI`.
+    /// The response to `whoAmI`.
     Who(Vec<ClientInfo>),
-    /// Of `multi` and `multiRead`.
+    /// The response to `multi` and `multiRead`.
     Multi(Vec<Done>),
 }
 
-/// What came of a step of a `multi`.
+/// The result of one step of a `multi`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Done {
-    /// It was done: the number of its operation, and its answer.
+    /// The step succeeded, with its operation code and its response.
     Answer(i32, Answer),
-    /// Nothing was done; of steps before the one that was refused that is [`Code::Ok`].
+    /// The step was not applied. The steps before the failing one have [`Code::Ok`].
     Refused(Code),
 }
 
 impl Answer {
-    /// Writes it.
+    /// Encodes the response body.
     pub fn write(&self, out: &mut Vec<u8>) {
         match self {
             Answer::Empty => {}
@@ -266,11 +266,11 @@ impl Answer {
         }
     }
 
-    /// Reads the answer to a request.
+    /// Decodes the response to a request.
     ///
     /// # Errors
     ///
-    /// It is none.
+    /// The body is malformed.
     pub fn read(asked: &Request, input: &mut Input) -> Result<Answer, Malformed> {
         Ok(match asked {
             Request::Create(_) | Request::Sync(_) => Answer::Path(Jute::read(input)?),
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_what_the_java_client_sends() {
+    fn request_encoding_matches_the_java_client() {
         let get = Request::GetData(Read {
             path: "/a".to_owned(),
             watch: false,
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_read_as_they_were_written() {
+    fn responses_round_trip() {
         let stat = Stat {
             czxid: 5,
             children: 2,
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_is_malformed_wherever() {
+    fn truncated_and_nested_requests_are_malformed() {
         let request = Request::SetWatches2(SetWatches2 {
             once: SetWatches {
                 seen: 7,

@@ -1,4 +1,4 @@
-//! The model on reports that differ from a healthy cluster's in one respect.
+//! Tests of the health model, on reports that differ from a healthy cluster's in one respect.
 
 use caucus_ring::{
     ClusterId, ClusterMap, Epoch, Group, GroupId, GroupState, MapContent, Node, NodeId, Replica,
@@ -181,7 +181,7 @@ const FAULTS: [(Change, Kind, &str, &str); 10] = [
 ];
 
 #[test]
-fn a_faulty_voter_degrades_the_cluster_and_no_other_node_may_stop() {
+fn faulty_voter_degrades_the_cluster_and_blocks_stopping_other_nodes() {
     assert_eq!(Reports::healthy(3).problems(), []);
     assert_eq!(Reports::healthy(3).reasons_not_to_stop(1), "");
     for (change, kind, text, reason) in FAULTS {
@@ -253,7 +253,7 @@ fn a_group_needs_a_reachable_leader_with_a_quorum_and_space() {
             Access::ReadWrite,
         ),
         (
-            "no replica hears a leader",
+            "no replica has contact with a leader",
             |r| (1..=3).for_each(|node| *r.contact(node) = Contact::default()),
             Access::Unavailable,
         ),

@@ -148,7 +148,7 @@ impl<'a> View<'a> {
         following.count() >= quorum(voters(group).count()) && !group.replicas.iter().any(leads)
     }
 
-    /// Whether a replica follows a leader, or nothing says otherwise.
+    /// Returns whether a replica follows a leader, or no report contradicts that.
     fn may_follow(&self, group: &Group, replica: &Replica) -> bool {
         match (self.liveness(replica.node), self.replica(group, replica)) {
             (Liveness::Silent, _) => false,

@@ -1,7 +1,7 @@
-//! The bytes of what stands in logs and states, and of what nodes of other versions will read.
+//! Golden encodings of everything that is stored in logs and state, or read by nodes of other releases.
 //!
-//! The constants were made from `proto/shard.proto` by another encoder than the one under test. A test that
-//! fails here means that stored data can't be read any more: change the code, never a constant.
+//! The constants were generated from `proto/shard.proto` by an independent encoder. A failure here means that stored
+//! data is no longer readable: change the code, never a constant.
 
 mod nodes;
 mod steps;
@@ -112,13 +112,13 @@ fn outcome() -> Outcome {
 }
 
 #[test]
-fn names_of_requests() {
+fn request_ids_and_session_progress() {
     check(id(), REQUEST_ID);
     check(progress(), PROGRESS);
 }
 
 #[test]
-fn commands_of_the_log() {
+fn log_commands() {
     let bootstrap = Bootstrap {
         cluster_id: vec![7; 16].into(),
         group: 5,
@@ -152,11 +152,11 @@ fn commands_of_the_log() {
     }
 }
 
-/// A replica of this version skips what a later one proposes; so it must read as no command, not as
-/// an error and not as another command.
+/// A replica skips commands proposed by a later release, so an unknown command must decode as none, not as an error or
+/// as another command.
 #[test]
-fn commands_of_later_versions_read_as_none() {
-    // 7 to 11 and 13 to 15 are of this version.
+fn unknown_commands_decode_as_none() {
+    // Fields 7 to 11 and 13 to 15 are used by this release.
     for field in (3_u8..=6).chain([12]) {
         let later = [field << 3 | 2, 2, 8, 1];
         assert_eq!(Command::decode(&later[..]), Ok(Command { command: None }));
@@ -164,7 +164,7 @@ fn commands_of_later_versions_read_as_none() {
 }
 
 #[test]
-fn commands_that_move_vnodes() {
+fn vnode_move_commands() {
     let vnodes = Bytes::from_static(&[2, 0, 0x81]);
     let adopt = Adopt {
         r#move: 7,
@@ -339,7 +339,7 @@ fn leases() {
 }
 
 #[test]
-fn records_and_outcomes_of_the_state() {
+fn state_records_and_outcomes() {
     let record = Record {
         create_revision: 5,
         mod_revision: 300,

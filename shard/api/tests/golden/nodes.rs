@@ -1,4 +1,4 @@
-//! Nodes of ZooKeeper's clients.
+//! Golden encodings of znodes.
 
 use caucus_api::shard::{
     Directory, Lease, Operation, Record, Znode, ZnodeAcl, ZnodeId, ZnodeStep, Znodes,
@@ -25,7 +25,7 @@ fn acl() -> ZnodeAcl {
 }
 
 #[test]
-fn nodes_and_what_is_known_of_their_children() {
+fn znodes_and_directory_records() {
     let node = Record {
         create_revision: 5,
         mod_revision: 300,
@@ -63,7 +63,7 @@ fn nodes_and_what_is_known_of_their_children() {
 }
 
 #[test]
-fn steps_and_sessions() {
+fn znode_steps_and_sessions() {
     let asked = Znodes {
         root: text("/@zk/main/"),
         session: 7,

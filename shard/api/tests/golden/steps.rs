@@ -1,4 +1,4 @@
-//! Transactions, and the steps of those over groups.
+//! Golden encodings of transactions and two-phase commit steps.
 
 use super::*;
 
@@ -88,9 +88,9 @@ fn transactions_and_their_steps() {
     ]);
 }
 
-/// From format level 5 on.
+/// These encodings exist from format level 5.
 #[test]
-fn transactions_that_their_coordinator_does_not_prepare() {
+fn transactions_without_a_coordinator_prepare() {
     let guessed = Prepare {
         waits: true,
         guess: true,

@@ -1,6 +1,6 @@
-//! A node whose other side is the test: frames come in through a channel, answers are sent by hand.
+//! A mock node: the test receives frames through a channel and sends the replies itself.
 
-// Each test binary uses a part of it.
+// Each test binary uses only part of this module.
 #![allow(dead_code, unreachable_pub)]
 
 use std::sync::Arc;
@@ -57,7 +57,9 @@ impl Server {
 
     pub async fn next(&mut self) -> (Arc<Link>, Frame) {
         let next = tokio::time::timeout(Duration::from_secs(10), self.frames.recv());
-        next.await.expect("a frame in time").expect("a frame")
+        next.await
+            .expect("timed out waiting for a frame")
+            .expect("a frame")
     }
 
     /// Closes the listener and every link.

@@ -1,16 +1,15 @@
-//! The engine in memory: a model of a disk that can crash, fail and be slow on command.
+//! The in-memory engine: a model of a disk with injectable crashes, failures and delays.
 //!
-//! It promises exactly what [`crate::Engine`] does and not a bit more: un-synced batches are lost
-//! in a [`crash`](MemoryEngine::crash), a sync makes durable what was written before it was asked
-//! for and nothing later, and recovery finds a prefix of the logged batches. Of the unlogged ones it
-//! finds those up to the last flush. A simulator holds a clone of the handle and drives the faults;
-//! without them it is a fast engine that keeps nothing.
+//! It provides exactly the guarantees of [`crate::Engine`] and no more. Unsynced batches are lost in a
+//! [`crash`](MemoryEngine::crash), a sync covers only the writes before its request, and recovery finds a prefix of the
+//! logged batches. Unlogged batches survive up to the last flush. A simulator injects faults through a clone of the
+//! handle; without faults, this is a fast, non-persistent engine.
 //!
-//! As on a disk, a flush comes by itself when enough was written ([`flush_at`](MemoryEngine::flush_at)), and makes
-//! durable what was logged before it.
+//! As on disk, a flush happens automatically after enough writes ([`flush_at`](MemoryEngine::flush_at)), and also makes
+//! earlier logged batches durable.
 //!
-//! No thread, no clock, no randomness: callbacks run on the thread that calls
-//! [`Engine::sync`] or [`release_syncs`](MemoryEngine::release_syncs).
+//! The engine uses no threads, clock or randomness. Callbacks run on the thread that calls [`Engine::sync`] or
+//! [`release_syncs`](MemoryEngine::release_syncs).
 
 mod read;
 mod versions;
@@ -24,7 +23,7 @@ use read::{MemoryScan, MemorySnapshot, Pin};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use versions::VersionedMap;
 
-/// The engine in memory. A clone is another handle of the same engine.
+/// The in-memory engine. Clones are handles to the same engine.
 #[derive(Clone, Default)]
 pub struct MemoryEngine {
     shared: Arc<Shared>,
@@ -35,19 +34,19 @@ struct Shared {
     inner: RwLock<Inner>,
 }
 
-/// Unlogged bytes after which a flush comes by itself.
+/// The number of unlogged bytes that triggers an automatic flush.
 const FLUSH_BYTES: usize = 1 << 20;
 
-/// Everything behind the lock. No callback runs under it.
+/// The state protected by the lock. No callback runs while the lock is held.
 struct Inner {
     map: VersionedMap,
-    /// Number of the last batch that a crash keeps, if it is logged.
+    /// The number of the last batch that survives a crash if it is logged.
     synced: u64,
-    /// Unlogged bytes since the last flush, and how many there may be.
+    /// The unlogged bytes since the last flush, and their limit.
     unflushed_bytes: usize,
     unflushed_bytes_max: usize,
-    /// Sync requests while syncs are held: the last batch each one covers, and whom to tell.
-    /// Never contended: the lock only makes the callbacks, which are not `Sync`, fit in.
+    /// The held sync requests, each with the last batch that it covers and its callback. The mutex is never contended;
+    /// it exists only because the callbacks are not `Sync`.
     waiting: Mutex<Vec<(u64, SyncDone)>>,
     held: bool,
     fail_write: Option<Error>,
@@ -88,12 +87,12 @@ impl Inner {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Free versions that neither a reader nor a crash can need.
+    /// Frees the versions that neither a reader nor crash recovery can need.
     fn collect(&mut self) {
         self.map.collect(self.synced);
     }
 
-    /// The error that every read gets.
+    /// Fails if the engine has crashed.
     fn check_alive(&self) -> Result<()> {
         if self.crashed {
             Err(Error::Closed)
@@ -102,7 +101,7 @@ impl Inner {
         }
     }
 
-    /// The error that every write and sync gets.
+    /// Fails if the engine has crashed or is poisoned.
     fn check_writable(&self) -> Result<()> {
         self.check_alive()?;
         match &self.poison {
@@ -111,7 +110,8 @@ impl Inner {
         }
     }
 
-    /// All that was written is durable. Closed logs are synced before a table replaces them: so what is logged goes too.
+    /// Makes all writes durable. This includes logged batches, because RocksDB syncs closed WAL files before a table
+    /// replaces them.
     fn flush(&mut self) {
         self.synced = self.map.last();
         self.map.flush();
@@ -119,7 +119,7 @@ impl Inner {
         self.collect();
     }
 
-    /// One sync of the simulated device, up to batch `covered`.
+    /// Simulates one device sync, up to batch `covered`.
     fn sync(&mut self, covered: u64) -> Result<()> {
         self.check_writable()?;
         self.syncs += 1;
@@ -145,18 +145,18 @@ impl Shared {
 }
 
 impl MemoryEngine {
-    /// An empty engine: syncs complete at once, nothing fails.
+    /// Creates an empty engine whose syncs complete immediately and that injects no faults.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Lose power: a new engine holds what was synced or flushed. This one answers [`Error::Closed`] from
-    /// now on, and its waiting callbacks are dropped without a call: a dead process tells nobody.
+    /// Simulates a power loss and returns a new engine with the synced or flushed data. This engine then returns
+    /// [`Error::Closed`], and its pending callbacks are dropped without being called, as in a dead process.
     pub fn crash(&self) -> MemoryEngine {
         self.crash_with(0)
     }
 
-    /// Lose power after the device happened to keep the first `keep_batches` un-synced batches.
+    /// Simulates a power loss in which the first `keep_batches` unsynced batches survive.
     pub fn crash_with(&self, keep_batches: u64) -> MemoryEngine {
         let mut inner = self.shared.write();
         inner.crashed = true;
@@ -168,7 +168,7 @@ impl MemoryEngine {
         let map = inner.map.after_crash(kept);
         let unflushed_bytes_max = inner.unflushed_bytes_max;
         drop(inner);
-        // A dropped callback may drop handles of this engine: not under the lock.
+        // Dropping a callback may drop handles of this engine, so the lock must be released first.
         drop(waiting);
         MemoryEngine {
             shared: Arc::new(Shared {
@@ -181,7 +181,7 @@ impl MemoryEngine {
         }
     }
 
-    /// Lose power and the disk: a new engine, with nothing. For the rest as [`crash`](MemoryEngine::crash).
+    /// Like [`crash`](MemoryEngine::crash), but the disk is lost too, so the new engine is empty.
     pub fn wipe(&self) -> MemoryEngine {
         let fresh = MemoryEngine::new();
         fresh.flush_at(self.shared.read().unflushed_bytes_max);
@@ -189,46 +189,47 @@ impl MemoryEngine {
         fresh
     }
 
-    /// Let a bit of a stored value rot: snapshots and what a crash leaves have it too. False if no value is there.
+    /// Flips a bit of a stored value silently, including in snapshots and after a crash. Returns false if the key has
+    /// no value.
     pub fn rot(&self, space: Space, key: &[u8], bit: u64) -> bool {
         self.shared.write().map.rot(space, key, bit)
     }
 
-    /// Let a stored value rot so that it shows, as it does where values stand in blocks with checksums: who reads it
-    /// gets [`Error::Corruption`], until it is written anew. False if no value is there.
+    /// Corrupts a stored value detectably, like a block checksum failure: reads return [`Error::Corruption`] until the
+    /// key is overwritten. Returns false if the key has no value.
     pub fn spoil(&self, space: Space, key: &[u8]) -> bool {
         self.shared.write().map.spoil(space, key)
     }
 
-    /// The key that a number picks among those with a value.
+    /// Returns the existing key at index `number`, modulo the number of keys.
     pub fn pick(&self, space: Space, number: u64) -> Option<Bytes> {
         self.shared.read().map.nth(space, number)
     }
 
-    /// Flush by itself when so many bytes were written unlogged: engines after a crash too.
+    /// Sets the number of unlogged bytes that triggers an automatic flush. The setting survives a crash.
     pub fn flush_at(&self, bytes: usize) {
         self.shared.write().unflushed_bytes_max = bytes;
     }
 
-    /// Batches that a crash would lose, and those that it would lose if they weren't logged.
+    /// Returns the number of batches, logged or not, written since the last completed sync.
     pub fn unsynced_batches(&self) -> u64 {
         let inner = self.shared.read();
         inner.map.last() - inner.synced
     }
 
-    /// Let sync requests wait from now on, as on a slow device.
+    /// Holds all further sync requests, to simulate a slow device.
     pub fn hold_syncs(&self) {
         self.shared.write().held = true;
     }
 
-    /// Complete the waiting requests, in order and as one sync, and hold no more of them.
+    /// Completes the held requests in order as one sync, and stops holding new ones.
     pub fn release_syncs(&self) {
         let mut inner = self.shared.write();
         inner.held = false;
         Self::complete(inner);
     }
 
-    /// Complete the requests that wait now, as one sync; later ones are held still.
+    /// Completes the held requests as one sync, and keeps holding new ones.
     pub fn complete_syncs(&self) {
         Self::complete(self.shared.write());
     }
@@ -245,28 +246,27 @@ impl MemoryEngine {
         }
     }
 
-    /// Number of sync requests that wait.
+    /// Returns the number of held sync requests.
     pub fn held_syncs(&self) -> usize {
         self.shared.write().waiting().len()
     }
 
-    /// Let the next write fail with `error` and change nothing.
+    /// Makes the next write fail with `error` and have no effect.
     pub fn fail_next_write(&self, error: Error) {
         self.shared.write().fail_write = Some(error);
     }
 
-    /// Let the next sync fail with `error`. As on a real device that is final: see
-    /// [`Error::Poisoned`].
+    /// Makes the next sync fail with `error`. As on a real device, the failure is final ([`Error::Poisoned`]).
     pub fn fail_next_sync(&self, error: Error) {
         self.shared.write().fail_sync = Some(error);
     }
 
-    /// Let the next flush that is asked for fail with `error`: nothing of it is durable.
+    /// Makes the next explicit flush fail with `error`, without making anything durable.
     pub fn fail_next_flush(&self, error: Error) {
         self.shared.write().fail_flush = Some(error);
     }
 
-    /// Set what [`Engine::space`] says; when low, only essential batches are accepted.
+    /// Sets the result of [`Engine::space`]. When space is low, only essential batches are accepted.
     pub fn set_space(&self, state: SpaceState) {
         self.shared.write().space = state;
     }
@@ -328,7 +328,7 @@ impl Engine for MemoryEngine {
         Arc::new(MemorySnapshot { pin })
     }
 
-    /// Deletes have taken no space anyhow, but for what snapshots hold.
+    /// Does nothing, because deleted data uses no space unless a snapshot pins it.
     fn compact(&self) -> Result<()> {
         Ok(())
     }

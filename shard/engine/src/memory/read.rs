@@ -1,4 +1,4 @@
-//! Reading the memory engine: pinned views and scans over them.
+//! Reads from the memory engine: pinned views and scans over them.
 
 use super::Shared;
 use super::versions::Bounds;
@@ -15,7 +15,7 @@ pub(super) struct Pin {
 }
 
 impl Pin {
-    /// Pin the latest view.
+    /// Pins the latest view.
     pub(super) fn latest(shared: &Arc<Shared>) -> Self {
         let mut inner = shared.write();
         let view = inner.map.last();
@@ -36,8 +36,8 @@ impl Drop for Pin {
     }
 }
 
-/// A snapshot is a pinned view. It outlives a crash of its engine, as a reader that got its data
-/// before would.
+/// A snapshot, implemented as a pinned view. It outlives a crash of its engine, like data that a reader had already
+/// fetched.
 pub(super) struct MemorySnapshot {
     pub(super) pin: Arc<Pin>,
 }
@@ -66,26 +66,26 @@ impl Reader for MemorySnapshot {
     }
 }
 
-/// A scan that looks up one pair at a time, so that it holds no lock in between.
+/// A scan that looks up one pair at a time, so that it holds no lock between calls.
 pub(super) struct MemoryScan {
     pin: Arc<Pin>,
     space: Space,
     start: Bytes,
-    /// Empty is open.
+    /// The exclusive end, where empty means unbounded.
     end: Bytes,
     direction: Direction,
     position: Position,
 }
 
-/// The place where the next pair is looked for.
+/// The position from which the next pair is looked up.
 enum Position {
-    /// From the end of the bounds where the direction begins.
+    /// At the first bound in scan order.
     Start,
-    /// Past this key.
+    /// After this key.
     Past(Bytes),
-    /// At this key or past it.
+    /// At or after this key.
     From(Bytes),
-    /// Nowhere.
+    /// The scan is exhausted.
     Exhausted,
 }
 
@@ -107,7 +107,7 @@ impl MemoryScan {
         }
     }
 
-    /// The part of the bounds that is still to come.
+    /// Returns the bounds of the remaining range.
     fn rest(&self) -> Option<Bounds<'_>> {
         let start = Bound::Included(&self.start[..]);
         let end = if self.end.is_empty() {

@@ -1,9 +1,8 @@
-//! An ordered map that keeps the versions somebody may still want.
+//! A multi-version ordered map.
 //!
-//! Batch number `n` writes versions stamped `n`; the view at `n` is the state after the first `n`
-//! batches. Snapshots and scans are views pinned at the number they began at, and what is synced
-//! is a view as well: a crash is a jump back to it, without the unlogged batches since the last flush.
-//! So one structure serves all three.
+//! Batch `n` writes versions stamped `n`, and the view at `n` is the state after the first `n` batches. Snapshots and
+//! scans are views pinned at their start. The synced state is also a view: a crash reverts to it, minus the unlogged
+//! batches since the last flush. One structure therefore serves all three.
 
 use crate::error::{Error, Result};
 use crate::{Direction, Op, Space, WriteBatch};
@@ -11,30 +10,30 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
-/// Versions of one key, oldest first; `None` is a delete. Never empty.
+/// The versions of one key, oldest first and never empty. `None` is a tombstone.
 type Versions = Vec<(u64, Option<Bytes>)>;
 
-/// A part of a space.
+/// A key range within a space.
 pub(super) type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
-/// Both spaces, in versions.
+/// The versions of all keys in both spaces.
 #[derive(Default)]
 pub(super) struct VersionedMap {
     log: BTreeMap<Bytes, Versions>,
     state: BTreeMap<Bytes, Versions>,
-    /// Number of the last batch.
+    /// The number of the last batch.
     last: u64,
-    /// Number of the last batch before the last flush.
+    /// The number of the last flushed batch.
     flushed: u64,
-    /// Numbers of the unlogged batches since then.
+    /// The numbers of the unlogged batches since the last flush.
     unlogged: BTreeSet<u64>,
-    /// Views in use, with the number of their users. All versions they show are kept.
+    /// The pinned views with their reference counts. All versions visible in them are kept.
     pins: BTreeMap<u64, usize>,
-    /// Keys with a version that becomes garbage once every view is at or past the number.
+    /// Keys with a version that becomes garbage once every view has reached the batch number.
     garbage: VecDeque<(u64, Space, Bytes)>,
-    /// Bytes of all keys and values held.
+    /// The total size of the stored keys and values.
     bytes: u64,
-    /// The keys where reading fails.
+    /// The keys whose reads fail with a corruption error.
     spoilt: BTreeSet<(Space, Bytes)>,
 }
 
@@ -43,7 +42,8 @@ impl VersionedMap {
         self.last
     }
 
-    /// The view that no crash goes back from: the last flush, or all if there is nothing that wasn't logged.
+    /// Returns the latest view that cannot lose an unlogged batch: the last flush, or the last batch if all batches
+    /// since then are logged.
     pub(super) fn flushed(&self) -> u64 {
         match self.unlogged.is_empty() {
             true => self.last,
@@ -125,7 +125,7 @@ impl VersionedMap {
         self.garbage.push_back((last, space, key.clone()));
     }
 
-    /// Free what no pinned view and no view at or past `oldest` shows.
+    /// Frees the versions that are visible neither in a pinned view nor in any view from `oldest` on.
     pub(super) fn collect(&mut self, oldest: u64) {
         let oldest = oldest.min(self.flushed());
         let floor = self.pins.keys().next().map_or(oldest, |p| oldest.min(*p));
@@ -142,7 +142,7 @@ impl VersionedMap {
         let Some(versions) = map.get_mut(key) else {
             return;
         };
-        // The newest version at or before the floor is what a view there shows.
+        // A view at the floor sees the latest version at or before it.
         let shown = versions.partition_point(|(stamp, _)| *stamp <= floor);
         let mut freed: usize = versions
             .drain(..shown.saturating_sub(1))
@@ -158,7 +158,7 @@ impl VersionedMap {
         self.bytes -= freed as u64;
     }
 
-    /// Flip one bit of the value of a key, in all versions; false if there is none.
+    /// Flips one bit in every version of a key's value. Returns false if there is no value.
     pub(super) fn rot(&mut self, space: Space, key: &[u8], bit: u64) -> bool {
         let mut has_rotted = false;
         for (_, value) in self.map_mut(space).get_mut(key).into_iter().flatten() {
@@ -174,7 +174,7 @@ impl VersionedMap {
         has_rotted
     }
 
-    /// The key of that number, counted round and round.
+    /// Returns the existing key at index `number`, modulo the number of keys.
     pub(super) fn nth(&self, space: Space, number: u64) -> Option<Bytes> {
         let stored = |(key, versions)| at(versions, self.last).map(|_| key);
         let keys = self.map(space).iter().filter_map(stored);
@@ -182,7 +182,7 @@ impl VersionedMap {
         keys.clone().nth(number as usize).cloned()
     }
 
-    /// Let reads of a key fail; false if it has no value.
+    /// Makes reads of a key fail. Returns false if the key has no value.
     pub(super) fn spoil(&mut self, space: Space, key: &[u8]) -> bool {
         let is_stored = self
             .map(space)
@@ -224,7 +224,7 @@ impl VersionedMap {
             .and_then(|versions| at(versions, view)))
     }
 
-    /// The first pair within `bounds` as of `view`, from the side that `direction` begins at.
+    /// Returns the first pair in `direction` within `bounds`, as of `view`.
     pub(super) fn first(
         &self,
         (space, bounds, direction): (Space, Bounds<'_>, Direction),
@@ -245,8 +245,7 @@ impl VersionedMap {
         Ok(found)
     }
 
-    /// The contents after a crash that keeps the logged batches up to a number, as a map of its
-    /// own.
+    /// Returns a new map with the contents after a crash that preserves the logged batches up to `logged`.
     pub(super) fn after_crash(&self, logged: u64) -> VersionedMap {
         let mut copy = VersionedMap::default();
         let is_kept = |stamp: u64| {
@@ -265,13 +264,13 @@ impl VersionedMap {
     }
 }
 
-/// The value that a view shows.
+/// Returns the value visible in a view.
 fn at(versions: &Versions, view: u64) -> Option<Bytes> {
     let shown = versions.partition_point(|(stamp, _)| *stamp <= view);
     versions[..shown].last()?.1.clone()
 }
 
-/// Whether no key fits; `BTreeMap::range` panics on some of these.
+/// Returns whether the bounds are empty. `BTreeMap::range` panics on some empty bounds.
 fn is_empty(bounds: Bounds<'_>) -> bool {
     match bounds {
         (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,

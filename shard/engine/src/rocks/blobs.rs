@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The ending of a blob file's name.
+/// The file name suffix of blob files.
 pub(super) const SUFFIX: &str = ".blob";
 /// The cause in the report of a blob file that does not exist.
 pub(super) const MISSING: &str = "the file is missing";
@@ -181,7 +181,7 @@ impl BlobFile {
     }
 }
 
-/// The text of a finding.
+/// Formats a corruption finding for a blob file.
 pub(super) fn describe(path: &Path, cause: &str) -> String {
     format!("blob file {}: {cause}", path.display())
 }

@@ -1,8 +1,8 @@
-//! The record of a corrupt table or blob file.
+//! The persistent record of a corrupt table or blob file.
 //!
-//! RocksDB reports a bad block only to the operation that reads it, and forgets it at once. The first finding is therefore
-//! kept in a file beside the database, so that a restart does not hide it. The record ends when its file is no longer
-//! part of the store.
+//! RocksDB reports a bad block only to the operation that reads it, and keeps no record. The first finding is therefore
+//! stored in a file next to the database, so that a restart does not hide it. The record is removed when the corrupt
+//! file is no longer part of the store.
 
 use super::blobs;
 use crate::error::Error;
@@ -50,7 +50,7 @@ impl CorruptionRecord {
         Ok(record)
     }
 
-    /// The file and the cause.
+    /// Returns the corrupt file and the cause, if any.
     pub(super) fn known(&self) -> Option<String> {
         self.lock().as_ref().map(|finding| finding.text.clone())
     }
@@ -93,7 +93,7 @@ impl CorruptionRecord {
     pub(super) fn forget_missing_file(&self) {
         let is_missing = |finding: &mut Finding| finding.text.ends_with(blobs::MISSING);
         if self.lock().take_if(is_missing).is_some() {
-            // A record that stays behind is removed at the next start.
+            // If the removal fails, the next start removes the record.
             let _ = fs::remove_file(self.path.join(RECORD));
         }
     }
@@ -108,7 +108,7 @@ impl CorruptionRecord {
         let file = name.map(|name| self.database.join(name));
         if let Some(file) = file.filter(|file| matches!(file.try_exists(), Ok(false))) {
             tracing::info!(file = %file.display(), "the corrupt file is no longer part of the store");
-            // A record that stays behind is removed at the next start.
+            // If the removal fails, the next start removes the record.
             let _ = fs::remove_file(self.path.join(RECORD));
             *known = None;
         } else if !finding.is_saved {
@@ -152,7 +152,7 @@ fn numbered_name<'a>(text: &'a str, suffix: &str) -> Option<&'a str> {
     })
 }
 
-/// Reduces RocksDB's message to the file and the cause. A message without a file stays whole.
+/// Reduces RocksDB's message to the file and the cause. A message that names no file is kept in full.
 fn describe(message: &str, database: &Path) -> String {
     let message = message.trim_start_matches("Corruption: ");
     let Some(name) = file_name(message) else {
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_finding_lasts_as_long_as_its_table() {
+    fn first_finding_persists_until_its_table_is_deleted() {
         let directory = tempfile::tempdir().expect("directory");
         let open = || CorruptionRecord::open(directory.path(), directory.path()).expect("open");
         let table = directory.path().join("000012.sst");
@@ -199,7 +199,7 @@ mod tests {
         assert_eq!(record.known(), None);
         record.observe(corruption(MESSAGE));
         record.observe(corruption("a later finding"));
-        let known = record.known().expect("it is recorded");
+        let known = record.known().expect("the corruption is recorded");
         assert!(known.contains("000012.sst"), "{known}");
         assert_eq!(open().known(), Some(known));
         fs::remove_file(table).expect("remove");

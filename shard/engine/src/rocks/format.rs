@@ -1,8 +1,8 @@
 //! The engine's directory: a `FORMAT` file and the database in `db/`.
 //!
-//! The format file is written last at the first open, and synced. So without it nothing was ever
-//! written, and with it a missing database is a loss, not a fresh start: an engine that quietly
-//! came up empty would make its replicas forget their votes.
+//! The format file is written and synced as the last step of the first open. Without it, no data was ever written. With
+//! it, a missing database is data loss rather than a fresh start: an engine that silently started empty would make its
+//! replicas forget their votes.
 
 use crate::error::{Error, Result};
 use std::fs::{self, File};
@@ -12,15 +12,15 @@ use std::path::{Path, PathBuf};
 const FORMAT: &str = "FORMAT";
 const FORMAT_PART: &str = "FORMAT.part";
 const DATABASE: &str = "db";
-/// Content of the format file; the number rises when older binaries can't read the data.
+/// The content of the format file. The number increases when older binaries cannot read the data.
 const CONTENT: &str = "caucus-engine 1\n";
 
-/// The findings of [`prepare`].
+/// The result of [`prepare`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Opening {
-    /// No data: create the database, then [`seal`].
+    /// The directory has no data. The caller creates the database and then calls [`seal`].
     New,
-    /// A complete engine of this format.
+    /// The directory holds a complete engine of this format.
     Existing,
 }
 
@@ -33,12 +33,12 @@ impl Opening {
     }
 }
 
-/// Directory of the database.
+/// Returns the database directory.
 pub(super) fn database(path: &Path) -> PathBuf {
     path.join(DATABASE)
 }
 
-/// Look at the directory before RocksDB touches it; make it if it is missing.
+/// Checks the directory before RocksDB opens it, and creates it if it is missing.
 pub(super) fn prepare(path: &Path) -> Result<Opening> {
     fs::create_dir_all(path)?;
     match fs::read(path.join(FORMAT)) {
@@ -53,7 +53,7 @@ pub(super) fn prepare(path: &Path) -> Result<Opening> {
         }
         Ok(content) => Err(Error::Format {
             context: format!(
-                "{} says {:?}, this program reads {CONTENT:?}",
+                "{} contains {:?}, but this release requires {CONTENT:?}",
                 path.join(FORMAT).display(),
                 String::from_utf8_lossy(&content[..content.len().min(64)]),
             ),
@@ -66,21 +66,21 @@ pub(super) fn prepare(path: &Path) -> Result<Opening> {
     }
 }
 
-/// Refuse to settle in a directory that holds somebody else's files.
+/// Fails if the directory contains unrelated files.
 fn only_ours(path: &Path) -> Result<()> {
     for entry in fs::read_dir(path)? {
         let name = entry?.file_name();
-        // What a new file system has at its root, and what a first open cut short leaves.
+        // These entries come from a new file system or from an interrupted first open.
         if name != DATABASE && name != FORMAT_PART && name != "lost+found" {
             return Err(Error::Format {
-                context: format!("{} holds {name:?} and no {FORMAT} file", path.display(),),
+                context: format!("{} contains {name:?} but no {FORMAT} file", path.display(),),
             });
         }
     }
     Ok(())
 }
 
-/// Write the format file, durably: content, name, and the directory's own name.
+/// Writes the format file durably, syncing the file, its directory and the parent directory.
 pub(super) fn seal(path: &Path) -> Result<()> {
     let part = path.join(FORMAT_PART);
     let mut file = File::create(&part)?;
@@ -94,7 +94,7 @@ pub(super) fn seal(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Bytes of the write-ahead log files. Files that vanish meanwhile count nothing.
+/// Returns the total size of the WAL files, ignoring files that are deleted concurrently.
 pub(super) fn wal_bytes(database: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(database) else {
         return 0;

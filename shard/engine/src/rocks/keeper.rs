@@ -1,6 +1,6 @@
-//! One thread that looks after the engine once a second.
+//! The housekeeping thread, which runs once per second.
 //!
-//! What it writes down may be late, so that nobody who syncs has to wait for it.
+//! Its records may lag, so that no sync has to wait for them.
 
 use super::resume::WriteProbe;
 use super::store::Store;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 const EVERY: Duration = Duration::from_secs(1);
 
-/// Handle to the thread. Dropping it joins the thread.
+/// A handle to the housekeeping thread. Dropping it joins the thread.
 pub(super) struct Keeper {
     signals: Arc<(Mutex<Signals>, Condvar)>,
     thread: Option<JoinHandle<()>>,
@@ -70,7 +70,7 @@ impl Drop for Keeper {
     }
 }
 
-/// Waits; whether the engine closes.
+/// Waits for the next round, and returns whether the engine is closing.
 fn rest((signals, wake): &(Mutex<Signals>, Condvar)) -> bool {
     let signals = signals.lock().unwrap_or_else(PoisonError::into_inner);
     let waited = wake.wait_timeout_while(signals, EVERY, |s| !s.is_closing && !s.is_woken);

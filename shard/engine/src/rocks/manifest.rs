@@ -1,9 +1,9 @@
-//! The least length of RocksDB's manifest.
+//! Detects truncation of RocksDB's manifest.
 //!
-//! The manifest says which tables and logs there are. One that has lost its end at a record is whole for all that
-//! RocksDB can know: it opens with tables of before, and replays today's write-ahead log behind the hole. So a
-//! file beside the database says how long the manifest was at a time when it was on disk. It lags behind, which only
-//! makes the check weaker, and a lost one checks nothing; it must never say too much.
+//! The manifest lists the tables and WAL files. RocksDB cannot detect a manifest truncated at a record boundary: it
+//! opens an old set of tables and replays the current WAL on top of the gap. A mark file next to the database therefore
+//! records a length that the manifest durably had. The mark may lag, which only weakens the check, and a lost mark
+//! disables the check. It must never overstate the length.
 
 use crate::error::{Error, Result};
 use std::fs::{self, File};
@@ -13,7 +13,7 @@ use std::path::Path;
 const MARK: &str = "MANIFEST-MARK";
 const MARK_PART: &str = "MANIFEST-MARK.part";
 
-/// A manifest and how long it is.
+/// The name and length of a manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Length {
     name: String,
@@ -21,7 +21,7 @@ pub(super) struct Length {
 }
 
 impl Length {
-    /// Of the manifest in use.
+    /// Returns the length of the current manifest.
     fn now(database: &Path) -> io::Result<Length> {
         let name = fs::read_to_string(database.join("CURRENT"))?
             .trim_end()
@@ -30,7 +30,7 @@ impl Length {
         Ok(Length { name, bytes })
     }
 
-    /// Later manifests have higher numbers, each written whole before it is used.
+    /// Returns the manifest's number. Later manifests have higher numbers, and each is fully written before use.
     fn number(&self) -> Option<u64> {
         self.name.strip_prefix("MANIFEST-")?.parse().ok()
     }
@@ -51,7 +51,7 @@ impl Length {
     }
 }
 
-/// Before RocksDB opens: whether the manifest is as long as it was.
+/// Checks, before RocksDB opens, that the manifest is not shorter or older than the mark.
 pub(super) fn check(path: &Path, database: &Path) -> Result<()> {
     let text = match fs::read(path.join(MARK)) {
         Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
@@ -60,36 +60,36 @@ pub(super) fn check(path: &Path, database: &Path) -> Result<()> {
     };
     let corrupt = |context: String| Err(Error::Corruption { context });
     let Some(mark) = Length::parse(&text) else {
-        return corrupt(format!("{} is damaged", path.join(MARK).display()));
+        return corrupt(format!("{} is corrupt", path.join(MARK).display()));
     };
     let now = match Length::now(database) {
         Ok(now) => now,
-        // RocksDB has the better words.
+        // RocksDB reports this case with a better message.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error.into()),
     };
     if now.number() < mark.number() || (now.name == mark.name && now.bytes < mark.bytes) {
         return corrupt(format!(
-            "{} has {} bytes, and {} had {}",
+            "the manifest is truncated or outdated: {} has {} bytes, but {} had {}",
             now.name, now.bytes, mark.name, mark.bytes
         ));
     }
     Ok(())
 }
 
-/// Writes down how long the manifest is, if that isn't what `known` says. Blocks on the disk.
+/// Records the manifest's length if it differs from `known`. Blocks on disk I/O.
 pub(super) fn note(path: &Path, database: &Path, known: &mut Option<Length>) -> io::Result<()> {
     let now = Length::now(database)?;
     if known.as_ref() == Some(&now) {
         return Ok(());
     }
-    // RocksDB may be between writing and syncing it.
+    // RocksDB may have written the manifest but not yet synced it.
     File::open(database.join(&now.name))?.sync_data()?;
     let part = path.join(MARK_PART);
     let mut file = File::create(&part)?;
     file.write_all(now.to_text().as_bytes())?;
     file.sync_data()?;
-    // The old file or the new one, whichever a power loss leaves.
+    // A power loss leaves either the old or the new file, and both are valid.
     fs::rename(&part, path.join(MARK))?;
     *known = Some(now);
     Ok(())
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_reads_as_written_and_no_damage_does() {
+    fn mark_round_trips_and_rejects_corruption() {
         let mark = length("MANIFEST-000012", 3456);
         let text = mark.to_text();
         assert_eq!(Length::parse(&text), Some(mark));
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_may_be_longer_or_later_but_not_less() {
+    fn manifest_may_be_longer_or_newer_than_the_mark_but_not_shorter() {
         let directory = tempfile::tempdir().expect("directory");
         let (path, database) = (directory.path(), directory.path().join("db"));
         fs::create_dir(&database).expect("create");
@@ -129,7 +129,7 @@ mod tests {
             fs::write(database.join("CURRENT"), format!("{name}\n")).expect("write");
         };
         write("MANIFEST-000009", 100);
-        check(path, &database).expect("no mark yet");
+        check(path, &database).expect("the check passes without a mark");
         note(path, &database, &mut None).expect("note");
         let is_refused = || check(path, &database).is_err_and(|error| error.is_corruption());
         for (name, bytes, refused) in [

@@ -1,53 +1,55 @@
-//! The engine on RocksDB: one database a node, a column family a [`Space`], one write-ahead log.
+//! The RocksDB engine: one database per node, one column family per [`Space`], and one write-ahead log (WAL).
 //!
 //! ```text
-//!   write ──▶ buffer of the log + memtable          (visible; waits for no fsync)
-//!   sync  ──▶ queue ──▶ one thread: write out the buffer, fsync once, call back everyone
+//!   write ──▶ WAL buffer + memtable                 (visible; does not wait for an fsync)
+//!   sync  ──▶ queue ──▶ one thread: write out the buffer, fsync once, run all callbacks
 //! ```
 //!
-//! **Recovery mode: point in time.** At open RocksDB replays the write-ahead log up to the first
-//! record it cannot trust, and drops the rest. So what opens is always a prefix of the logged batches,
-//! of both spaces together. The other modes are worse here:
+//! **Recovery mode: point in time.** On open, RocksDB replays the WAL up to the first invalid record and discards the
+//! rest. The recovered state is therefore always a prefix of the logged batches, across both spaces. The other modes
+//! are worse here:
 //!
-//! - *Tolerate corrupted tail* refuses to open on a flipped bit in any record: the whole node
-//!   stands still for damage that may concern one group.
-//! - *Absolute consistency* refuses a torn tail as well, which every power loss may leave.
-//! - *Skip corrupted* leaves holes: state ahead of its log.
+//! - *Tolerate corrupted tail* refuses to open after a bit flip in any record, so corruption that
+//!   affects one group takes down the whole node.
+//! - *Absolute consistency* also rejects a torn tail, which any power loss can leave.
+//! - *Skip corrupted* leaves gaps, so state can be ahead of its log.
 //!
-//! The price is that damage in the middle of the synced part loses its tail without an error. No
-//! mode sees all such cases (a file cut at a record boundary, say), so the layer above must, and
-//! does: log records carry a checksum and a hash chain ([`crate::record`]), and each replica
-//! compares its log with a *synced mark* kept elsewhere. A replica in doubt stops.
+//! The cost is that corruption within the synced part silently discards the tail. No mode detects all such cases (for
+//! example, a file truncated at a record boundary), so the layer above does: log records carry a checksum and a hash
+//! chain ([`crate::record`]), and each replica compares its log with a *synced mark* stored elsewhere. A replica that
+//! fails these checks is quarantined.
 //!
-//! That holds for the newest log. Where several are alive, damage in an older one mostly stops the whole node too: log and
-//! state are flushed at different times, and if one of them has tables with what comes after the damage, no prefix of both
-//! is left, so RocksDB refuses to open. The node then comes back without its data, see `docs/storage.md`.
+//! The above applies to the newest WAL file. If several are live, corruption in an older one usually stops the whole
+//! node. The log and state spaces are flushed at different times, and if one has tables with data from after the
+//! corruption, no common prefix remains and RocksDB refuses to open. The node then rejoins without its data; see
+//! `docs/operate/storage.md`.
 //!
-//! **Older write-ahead logs**, which a newer one follows, are whole, or the newer one isn't replayed. The manifest knows the
-//! lengths of those that were synced: one that is missing or cut is an error at open. One that wasn't may have lost its end
-//! with the power while the newer one has kept more: each log says how the one before it ended, and what comes after a
-//! loss is dropped, as it would be in one log. How long the manifest itself is stands in a file of ours (`manifest`). Zeros
-//! in the middle of a log, which RocksDB would pass over, end it (`wal`).
+//! **Older WAL files** must be complete, or newer ones are not replayed. The manifest records the lengths of synced WAL
+//! files, so a missing or truncated one fails the open. An unsynced file may lose its tail in a power loss while a
+//! newer one survives. Each file therefore records how its predecessor ended, and everything after a loss is discarded,
+//! as in a single log. A separate file records the length of the manifest itself (`manifest`). A zero-filled gap, which
+//! RocksDB would skip, ends the WAL (`wal`).
 //!
-//! **Unlogged batches** are in a memtable only, and durable with the table that it becomes. Before a table counts RocksDB
-//! syncs the write-ahead logs from before it. So of them a prefix opens too, and none from behind the end of the log.
+//! **Unlogged batches** exist only in a memtable and become durable when it is flushed. RocksDB syncs the earlier WAL
+//! files before it installs a table. The recovered unlogged batches are therefore also a prefix, and none is later than
+//! the end of the WAL.
 //!
-//! **After a failed sync** the engine accepts no more writes ([`Error::Poisoned`]). The kernel
-//! reports a failed write-back once and may drop the pages, and RocksDB may have lost its buffer,
-//! so a retry that succeeds would be a lie. Reads go on. Open again to find what is on disk.
+//! **After a failed sync**, the engine accepts no more writes ([`Error::Poisoned`]). The kernel reports a write-back
+//! failure only once and may drop the pages, and RocksDB may have lost its buffer, so a successful retry would not
+//! prove durability. Reads continue. Reopen the engine to recover what is on disk.
 //!
-//! **Disk full.** A free-space guard refuses user writes early ([`Options::reserve_bytes`]), so
-//! that deletes, votes and compaction still have room; it lifts by itself, and deletes bring that about
-//! (see `reclaim`). If a flush or compaction
-//! hits a full disk, RocksDB refuses writes until it finds room again (it looks every few seconds), and
-//! so do we where it would make them wait; `resume` detects the end of that state.
-//! If the write-ahead log itself does, the engine is poisoned, see above; what was synced is
-//! found at the next open.
+//! **Disk full.** A free-space guard rejects user writes early ([`Options::reserve_bytes`]), so that deletes, votes and
+//! compaction still have space. The guard lifts automatically once space is freed, for example by deletes (see
+//! `reclaim`). If a flush or compaction hits a full disk, RocksDB rejects writes until it finds space again, which it
+//! checks every few seconds. The engine also rejects writes that RocksDB would stall, and `resume` detects the end of
+//! that state. If the WAL itself hits a full disk, the engine is poisoned as above, and the next open recovers the
+//! synced data.
 //!
-//! **Deleted data** leaves the disk through compactions that `reclaim` forces. Large records may lie in blob files (`blobs`).
+//! **Deleted data** is removed from disk by compactions that `reclaim` forces. Large records may be stored in blob
+//! files (`blobs`).
 //!
-//! **Corrupt tables and blob files** are found by reads, compactions and a background scan (`verify`). The first finding is stored
-//! (`corruption`) and reported in [`Stats::corruption`].
+//! **Corrupt tables and blob files** are detected by reads, compactions and a background scan (`verify`). The first
+//! finding is stored (`corruption`) and reported in [`Stats::corruption`].
 
 mod blobs;
 mod corruption;
@@ -81,10 +83,10 @@ use std::sync::Arc;
 use store::Store;
 use syncer::Syncer;
 
-/// The engine on RocksDB.
+/// The RocksDB engine.
 ///
-/// Drop it to close: requests to sync are served, the thread is joined, the write-ahead log is
-/// synced. Snapshots keep the database open, so drop them first to open the directory again.
+/// Dropping it closes the engine: pending sync requests are served, the thread is joined and the WAL is synced.
+/// Snapshots keep the database open, so drop them before reopening the directory.
 pub struct RocksEngine {
     /// Declared before `store`, so that the threads end before the database closes.
     syncer: Syncer,
@@ -94,8 +96,8 @@ pub struct RocksEngine {
 }
 
 impl RocksEngine {
-    /// Open the engine in `path`, or create it there if the directory is empty or missing. Blocks
-    /// while the write-ahead log is replayed.
+    /// Opens the engine in `path`, or creates it if the directory is empty or missing. Blocks while the WAL is
+    /// replayed.
     pub fn open(path: impl AsRef<Path>, options: Options) -> Result<Self> {
         let store = Arc::new(Store::open(path.as_ref(), &options)?);
         let syncer = Syncer::start(Arc::clone(&store))?;
@@ -181,7 +183,8 @@ impl Reader for RocksEngine {
     }
 }
 
-/// RocksDB's error as ours. It has no kind for a full disk, only a text, pinned by a test.
+/// Converts a RocksDB error. RocksDB has no error kind for a full disk, so its message is matched; a test pins that
+/// text.
 fn failure(error: rocksdb::Error) -> Error {
     use rocksdb::ErrorKind;
     let kind = error.kind();

@@ -1,4 +1,4 @@
-//! Settings of the RocksDB engine, and how they become RocksDB's own.
+//! The options of the RocksDB engine, and their translation to RocksDB's options.
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, LogLevel,
@@ -10,32 +10,31 @@ const MIB: usize = 1 << 20;
 /// The reserve is at most this fraction of the file system.
 const RESERVE_DIVISOR: u64 = 4;
 
-/// Settings of a [`RocksEngine`](super::RocksEngine). The defaults keep an idle node far below
-/// 100 MiB and a busy one near `block_cache_bytes` plus `write_buffers_bytes`.
+/// The options of a [`RocksEngine`](super::RocksEngine). With the defaults, an idle node uses far less than 100 MiB,
+/// and a busy one about `block_cache_bytes` plus `write_buffers_bytes`.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Memory for blocks read from disk, indexes and filters included.
+    /// The size of the block cache, which includes indexes and filters.
     pub block_cache_bytes: usize,
-    /// Size at which one memtable is flushed to a file.
+    /// The size at which a memtable is flushed.
     pub write_buffer_bytes: usize,
-    /// Memory for all memtables of both spaces; past it the oldest is flushed early.
+    /// The memory limit for all memtables of both spaces. Above it, the oldest is flushed early.
     pub write_buffers_bytes: usize,
-    /// Size of the write-ahead log at which the memtables that hold it back are flushed. Bounds
-    /// the time a start takes.
+    /// The WAL size at which the memtables that pin it are flushed. It bounds the startup time.
     pub wal_bytes_max: u64,
-    /// Open files kept for reading. A table that has to be opened anew slows a read down, most where ranges were deleted: that
-    /// is looked up in every table. So: as many as the process can spare, if there is much data.
+    /// The maximum number of files kept open for reading. Reopening a table slows down reads, especially after range
+    /// deletions, which are looked up in every table. With much data, set this as high as the process allows.
     pub open_files_max: i32,
-    /// Threads for flush and compaction.
+    /// The number of threads for flushes and compactions.
     pub background_jobs: i32,
-    /// Size of one table file.
+    /// The target size of a table file.
     pub table_bytes: u64,
-    /// Size of the first level below the files that flushes make; each further one is ten times it.
+    /// The size of the first level below level 0. Each further level is ten times larger.
     pub level_bytes: u64,
-    /// Bytes that one compaction rewrites, if it can be so few; none: RocksDB's own choice.
+    /// A soft limit on the bytes that one compaction rewrites. `None` uses RocksDB's default.
     pub compaction_bytes_max: Option<u64>,
-    /// Free space kept for essential writes and for compaction. It counts for at most a quarter of
-    /// the file system, so that a small one is of use too. Zero turns the guard off.
+    /// The free space reserved for essential writes and compaction. It is capped at a quarter of the file system, so
+    /// that small disks remain usable. Zero disables the guard.
     pub reserve_bytes: u64,
 }
 
@@ -56,25 +55,26 @@ impl Default for Options {
     }
 }
 
-/// From 6 on a block that lies in the wrong place is found out.
+/// The table format version. From version 6, checksums also detect misplaced blocks.
 const TABLE_FORMAT: i32 = 7;
-/// A part of the cache holds a value of the largest size with its block, and the filter of a table, many times over.
+/// The minimum size of a cache shard, which fits a maximum-size value with its block, and a table's filter, many times
+/// over.
 const CACHE_PART_BYTES: usize = 8 * MIB;
-/// RocksDB has no more parts than this by itself.
+/// The maximum number of cache shard bits, which is also RocksDB's own limit for its default.
 const CACHE_PART_BITS_MAX: u32 = 6;
 
 /// The smallest record in a blob file. Records with an inline value, which is below 1 KiB, stay in the tables.
 const BLOB_BYTES_MIN: u64 = 1280;
 
-/// On a smaller one all sizes are cut.
+/// The file system size below which all sizes are scaled down.
 const SMALL_DISK_BYTES: u64 = 1 << 30;
-/// Smaller buffers than this serve nobody.
+/// The smallest useful buffer size.
 const BUFFER_BYTES_MIN: u64 = 64 * KIB as u64;
 
 impl Options {
-    /// The same for a file system of `total` bytes. What waits to be flushed or compacted must find
-    /// room in the reserve, also at the next open; so on a small disk less may wait. From 1 GiB on
-    /// the defaults stay as they are.
+    /// Scales the options for a file system of `total` bytes. Data that awaits a flush or compaction must fit in the
+    /// reserve, including at the next open, so a small disk gets smaller buffers. From 1 GiB, the defaults are
+    /// unchanged.
     pub(super) fn fitted(&self, total: u64) -> Options {
         let part = |divisor: u64| (total / divisor).max(BUFFER_BYTES_MIN);
         let buffer = |bytes: usize, divisor| {
@@ -95,7 +95,7 @@ impl Options {
         }
     }
 
-    /// The cache for blocks. It is cut into parts, each with a lock of its own; what is larger than a part isn't kept.
+    /// Creates the block cache. Each shard has its own lock, and entries larger than a shard are not cached.
     pub(super) fn cache(&self) -> Cache {
         let parts = (self.block_cache_bytes / CACHE_PART_BYTES).max(1);
         let mut options = LruCacheOptions::default();
@@ -104,25 +104,26 @@ impl Options {
         Cache::new_lru_cache_opts(&options)
     }
 
-    /// Each write-ahead log begins with what the one before it had last. If that one has lost its end, though none was
-    /// told of it as synced, the newer one isn't replayed behind the hole. The binding has no call for this option.
+    /// Returns options with which each WAL file records the end of its predecessor. If the predecessor loses its
+    /// unsynced tail, the newer file is not replayed over the gap. The binding has no setter for this option.
     fn that_link_logs() -> rocksdb::Options {
         let linked =
             rocksdb::Options::default().get_options_from_string("track_and_verify_wals=true");
-        linked.expect("RocksDB knows this option")
+        linked.expect("RocksDB supports this option")
     }
 
-    /// Database-wide options.
+    /// Returns the database-wide options.
     pub(super) fn database(&self) -> rocksdb::Options {
         let mut db = Self::that_link_logs();
         db.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
-        // The manifest says which write-ahead logs there must be, and how long each was when the next one was
-        // begun. Else one that is gone or cut at a record leaves a hole: the next one is replayed all the same.
+        // The manifest records which WAL files must exist, and the length of each when the next was started. Otherwise
+        // a missing file, or one truncated at a record boundary, would leave a gap, and the next file would still be
+        // replayed.
         db.set_track_and_verify_wals_in_manifest(true);
-        // Reads must not hide damage: RocksDB checks the files against their manifest on open, and stops writing when it
-        // finds some. It checks each block against its checksum on read in any case.
+        // Corruption must not be hidden: RocksDB checks the files against the manifest on open, and stops writing when
+        // it finds corruption. It verifies block checksums on every read regardless.
         db.set_paranoid_checks(true);
-        // Writes only fill a buffer; the sync thread writes and syncs it (see `syncer`).
+        // Writes only fill a buffer, which the sync thread writes and syncs (see `syncer`).
         db.set_manual_wal_flush(true);
         db.set_max_total_wal_size(self.wal_bytes_max);
         db.set_write_buffer_manager(&WriteBufferManager::new_write_buffer_manager(
@@ -131,7 +132,7 @@ impl Options {
         ));
         db.set_max_open_files(self.open_files_max);
         db.set_max_background_jobs(self.background_jobs);
-        // SST files reach the disk in small steps, so that a flush doesn't delay an fsync.
+        // SST files are synced incrementally, so that a flush does not delay a WAL fsync.
         db.set_bytes_per_sync(MIB as u64);
         db.set_stats_dump_period_sec(0);
         db.set_stats_persist_period_sec(0);
@@ -142,18 +143,18 @@ impl Options {
         db
     }
 
-    /// Options of the column family for Raft logs: entries are written once in order, read once or never, and dropped in
-    /// ranges. No filter: every lookup is for an entry that exists.
+    /// Returns the options of the Raft log column family. Entries are written once in order, read at most once, and
+    /// deleted in ranges. There is no Bloom filter, because every lookup is for an existing entry.
     ///
-    /// Many of them never get into a table: a memtable is flushed without what was deleted while it was filled, so it is
-    /// larger than others. What does get there is deleted soon, so it isn't compressed, and it waits until a compaction finds
-    /// many files whose entries are gone.
+    /// Many entries never reach a table, because a flush omits entries deleted while the memtable was filling; this
+    /// family therefore has larger memtables. Flushed entries are deleted soon, so they are not compressed, and
+    /// compaction waits until many files are obsolete.
     pub(super) fn log(&self, cache: &Cache) -> rocksdb::Options {
         let mut cf = self.family();
         let mut table = Self::table(cache);
         table.set_block_size(32 * KIB);
         cf.set_block_based_table_factory(&table);
-        // Two that are flushed at once would do the same, but then a flush that somebody waits for may never begin.
+        // Merging two memtables per flush would have the same effect, but an awaited flush might then never start.
         cf.set_write_buffer_size(2 * self.write_buffer_bytes);
         cf.set_max_write_buffer_number(2);
         cf.set_level_zero_file_num_compaction_trigger(8);
@@ -161,8 +162,8 @@ impl Options {
         cf
     }
 
-    /// Options of the column family for state: point reads all over, many of keys that don't
-    /// exist (request ids, locks), hence a filter over whole keys.
+    /// Returns the options of the state column family. It serves random point reads, many for missing keys (request
+    /// ids, locks), so it has a whole-key Bloom filter.
     pub(super) fn state(&self, cache: &Cache) -> rocksdb::Options {
         let mut cf = self.family();
         let mut table = Self::table(cache);
@@ -191,8 +192,9 @@ impl Options {
         cf
     }
 
-    /// Table format of both column families: the newest, whose checksums also cover where a block stands. Tables of older
-    /// formats are read as before. Indexes and filters live in the cache: that is what bounds memory when data grows.
+    /// Returns the table options of both column families. They use the newest format, whose checksums also cover a
+    /// block's offset; tables of older formats remain readable. Indexes and filters are kept in the block cache, which
+    /// bounds memory as the data grows.
     fn table(cache: &Cache) -> BlockBasedOptions {
         let mut table = BlockBasedOptions::default();
         table.set_format_version(TABLE_FORMAT);
@@ -211,7 +213,7 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn little_waits_on_a_small_disk() {
+    fn buffers_are_scaled_down_on_a_small_disk() {
         let small = Options::default().fitted(32 * MIB as u64);
         assert_eq!(small.reserve_bytes, 8 * MIB as u64);
         assert_eq!(small.wal_bytes_max, 4 * MIB as u64);
@@ -226,8 +228,8 @@ mod tests {
         };
         assert_eq!(none.fitted(0).reserve_bytes, 0);
     }
-    /// The end of the batch with this number in a write-ahead log: what stands there is a header with a length and a
-    /// kind, and the data; a batch may have several such parts.
+    /// Returns the end offset of batch `number` in a WAL file. Each fragment has a header with its length and type,
+    /// followed by the data, and a batch may span several fragments.
     fn end_of_batch(log: &[u8], number: usize) -> usize {
         const BLOCK: usize = 32 * KIB;
         const LAST_PARTS: [u8; 2] = [1, 4];
@@ -242,19 +244,20 @@ mod tests {
         at
     }
 
-    /// Power fails between the change to a new log and the next sync, and the new log's pages were written first.
+    /// Simulates a power loss between a WAL switch and the next sync, in which the new file's pages reached the disk
+    /// first.
     #[test]
-    fn a_newer_log_is_not_replayed_behind_what_an_older_one_has_lost() {
+    fn newer_wal_is_not_replayed_after_a_gap_in_an_older_one() {
         let directory = tempfile::tempdir().expect("directory");
         let (path, copy) = (directory.path().join("db"), directory.path().join("copy"));
         let mut options = Options::default().database();
         options.create_if_missing(true);
         options.set_write_buffer_size(4 * MIB);
-        // A flush would sync the older log.
+        // A flush would sync the older WAL file.
         options.set_max_write_buffer_number(9);
         options.set_min_write_buffer_number_to_merge(8);
         let db = DB::open(&options, &path).expect("open");
-        // Two memtables, and then more than RocksDB keeps in its buffer for the log.
+        // Enough data to switch to a second memtable and then overflow RocksDB's WAL buffer.
         let written = 6 * MIB / (16 * KIB);
         for number in 0..written {
             db.put(number.to_be_bytes(), vec![7; 16 * KIB])
@@ -272,7 +275,12 @@ mod tests {
         let [older, newer] = &logs[..] else {
             panic!("{logs:?}")
         };
-        assert!(fs::metadata(newer).expect("it is there").len() > 0);
+        assert!(
+            fs::metadata(newer)
+                .expect("the newer WAL file exists")
+                .len()
+                > 0
+        );
         let whole = fs::read(older).expect("read");
         fs::write(older, &whole[..end_of_batch(&whole, 9)]).expect("write");
 

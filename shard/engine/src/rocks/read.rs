@@ -1,4 +1,4 @@
-//! Reading: gets, scans, and snapshots that own what they read from.
+//! Reads: gets, scans, and snapshots that keep the database open.
 
 use super::store::Store;
 use crate::error::Result;
@@ -29,7 +29,7 @@ impl Reader for Store {
     ) -> Result<Box<dyn Scan + Send + 'a>> {
         let family = self.family(space)?;
         let mut options = bounds(start, end);
-        // Logs are read through at a start, and for replicas that are far behind: nobody reads them again soon.
+        // Logs are scanned only at startup and for lagging replicas, so their blocks are not worth caching.
         options.fill_cache(space != Space::Log);
         let iterator = self.db().raw_iterator_cf_opt(family, options);
         Ok(RocksScan::boxed(self, iterator, end, direction, None))
@@ -45,7 +45,7 @@ impl Store {
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
-    /// See [`Engine::sizes`](crate::Engine::sizes). What was written lately isn't in a file yet, and doesn't count.
+    /// Implements [`Engine::sizes`](crate::Engine::sizes). Recent writes that are not yet in a file are not counted.
     pub(super) fn sizes(&self, space: Space, ranges: &[Range<Bytes>]) -> Vec<u64> {
         let Ok(family) = self.family(space) else {
             return vec![0; ranges.len()];
@@ -59,7 +59,7 @@ impl Store {
 
 /// A snapshot that keeps the database open.
 pub(super) struct RocksSnapshot {
-    /// Declared, and so dropped, before `store`. Private, never handed out with its lifetime.
+    /// Declared, and so dropped, before `store`. The field is private and never exposed with its `'static` lifetime.
     snapshot: rocksdb::Snapshot<'static>,
     store: Arc<Store>,
 }
@@ -67,12 +67,11 @@ pub(super) struct RocksSnapshot {
 impl RocksSnapshot {
     pub(super) fn new(store: Arc<Store>) -> Self {
         let db: *const DB = store.db();
-        // SAFETY: the reference is valid for as long as `snapshot` uses it. The `DB` lies inside
-        // the allocation of the `Arc`, which never moves and is never mutated through anything
-        // but shared references; this struct holds a strong count of it in `store`; and fields
-        // drop in the order of declaration, so `snapshot`, which uses the reference when it
-        // drops, is gone before that count is released. The lifetime doesn't leak: the field is
-        // private and every borrow handed out (scans) is bound to `&self` instead.
+        // SAFETY: the reference is valid for as long as `snapshot` uses it. The `DB` lies inside the allocation of the
+        // `Arc`, which never moves and is only accessed through shared references. This struct holds a strong count in
+        // `store`, and fields drop in declaration order, so `snapshot`, which uses the reference when it drops, is
+        // dropped before that count is released. The lifetime does not leak: the field is private, and every borrow
+        // handed out (scans) is bound to `&self`.
         let db: &'static DB = unsafe { &*db };
         Self {
             snapshot: db.snapshot(),
@@ -140,25 +139,25 @@ fn bounds(start: &[u8], end: &[u8]) -> ReadOptions {
     let mut options = ReadOptions::default();
     options.set_iterate_lower_bound(start);
     if !end.is_empty() {
-        // RocksDB wants ordered bounds; an inverted range is an empty one.
+        // RocksDB requires ordered bounds, so an inverted range becomes an empty one.
         options.set_iterate_upper_bound(end.max(start));
     }
     options
 }
 
-/// The bytes that a scan of a snapshot may read as others do. Who reads more reads a state through, and its blocks
-/// would push out of the cache what is asked for again and again.
+/// The number of bytes that a snapshot scan may read through the block cache. A longer scan is a bulk read, whose
+/// blocks would evict hot ones.
 const SHORT_SCAN_BYTES: usize = 256 << 10;
 
-/// The change of a scan when it turns out to be a long one.
+/// The state for switching a scan to bypass the cache once it becomes long.
 struct Long<'a> {
-    /// Bytes until then.
+    /// The bytes remaining until the switch.
     left: usize,
-    /// The same view, read past the cache.
+    /// Creates an iterator over the same view that does not fill the cache.
     go_on: Box<dyn Fn() -> Result<DBRawIterator<'a>> + Send + 'a>,
 }
 
-/// A scan over a raw iterator, which has the bounds already.
+/// A scan over a raw iterator whose bounds are already set.
 struct RocksScan<'a> {
     store: &'a Store,
     iterator: DBRawIterator<'a>,
@@ -169,15 +168,15 @@ struct RocksScan<'a> {
     position: Position,
 }
 
-/// Where a scan copies what it has read.
+/// The allocation strategy for the pairs that a scan returns.
 enum Copies {
     /// One allocation for each key and value.
     Apart,
-    /// One for many pairs: it is there as long as any of them.
+    /// One shared allocation for many pairs, which is freed when the last of them is dropped.
     Together(BytesMut),
 }
 
-/// The bytes of an allocation for many pairs.
+/// The size of a shared allocation.
 const TOGETHER_BYTES: usize = 16 << 10;
 
 impl Copies {
@@ -196,8 +195,8 @@ impl Copies {
     }
 }
 
-/// The place of the iterator. Moves are made when the next pair is asked for, not before: the step
-/// past the last pair wanted may be a long one over deleted keys.
+/// The position of the iterator. It advances lazily, when the next pair is requested, because the step after the last
+/// needed pair may cross many tombstones.
 enum Position {
     Start,
     /// On the pair that was returned last.
@@ -214,7 +213,8 @@ impl<'a> RocksScan<'a> {
         direction: Direction,
         long: Option<Long<'a>>,
     ) -> Box<dyn Scan + Send + 'a> {
-        // A snapshot is read for an answer, or to send it; of what is read from the engine itself some may be kept for long.
+        // Snapshot reads are short-lived (responses and transfers), while pairs read from the engine itself may be
+        // retained for a long time.
         let copies = match long {
             Some(_) => Copies::Together(BytesMut::new()),
             None => Copies::Apart,
@@ -230,7 +230,7 @@ impl<'a> RocksScan<'a> {
         })
     }
 
-    /// Counts a pair that was read; a scan that has become long goes on from there past the cache.
+    /// Counts a returned pair. Once the scan becomes long, it continues from that pair without filling the cache.
     fn read(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         let Some(long) = &mut self.long else {
             return Ok(());

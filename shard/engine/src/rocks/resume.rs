@@ -10,15 +10,15 @@
 use super::store::Store;
 use crate::error::Error;
 
-/// Probes, one a second, that may fail on a disk with room.
+/// The number of consecutive probes, one per second, that may fail while the disk has free space.
 const FAILED_PROBES_MAX: u32 = 30;
 
-/// The state of the probing.
+/// The state of the write probe.
 #[derive(Default)]
 pub(super) struct WriteProbe {
     /// RocksDB's count of background errors at the last probe.
     errors_seen: u64,
-    /// Consecutive probes that failed on a disk with room.
+    /// The number of consecutive probes that failed while the disk had free space.
     failed_with_room: u32,
 }
 

@@ -1,9 +1,8 @@
-//! The free-space guard: stop user writes while there is still room to delete.
+//! The free-space guard, which stops user writes while there is still space for deletes.
 //!
-//! A full disk is a trap: freeing space takes writes (a delete is a record in the log, compaction
-//! needs room for its output), and a write-ahead log that could not be written cannot be mended
-//! without opening the engine again. So user writes are refused while some free space is left,
-//! and essential ones go on.
+//! A full disk is hard to recover from. Freeing space requires writes (a delete is a WAL record, and compaction needs
+//! space for its output), and a failed WAL write requires reopening the engine. User writes are therefore rejected
+//! while some free space remains, and essential writes continue.
 
 use crate::SpaceState;
 use crate::error::{Error, Result};
@@ -11,27 +10,28 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
-/// Deletes are refused too when no more than this part of the reserve is left.
+/// Deletes are rejected too when less than this fraction of the reserve is free.
 const FULL_DIVISOR: u64 = 4;
 
-/// Age past which the free space is looked up again.
+/// The age at which the cached free space is refreshed.
 const REFRESH_MS: u64 = 100;
 
-/// Cached free space of a file system. All fields are hints of their own, hence relaxed.
+/// The cached free space of a file system. The fields are independent hints, so relaxed ordering suffices.
 pub(super) struct SpaceGuard {
     path: PathBuf,
     reserve_bytes: u64,
     started: Instant,
     checked_ms: AtomicU64,
     free_bytes: AtomicU64,
-    /// Written since the last look: a fast writer must not run through the reserve in one period.
+    /// The bytes written since the last check, so that a fast writer cannot exhaust the reserve within one refresh
+    /// period.
     written_bytes: AtomicU64,
     low: AtomicBool,
 }
 
 impl SpaceGuard {
     pub(super) fn new(path: &Path, reserve_bytes: u64) -> Result<Self> {
-        // Real time on purpose: it only spaces out look-ups of a real disk.
+        // Real time is intentional: it only rate-limits checks of a real disk.
         #[allow(clippy::disallowed_methods)]
         let started = Instant::now();
         let guard = Self {
@@ -55,17 +55,17 @@ impl SpaceGuard {
         self.reserve_bytes
     }
 
-    /// Whether space was low at the last look.
+    /// Returns whether space was low at the last check.
     pub(super) fn is_low(&self) -> bool {
         self.low.load(Relaxed)
     }
 
-    /// Count bytes on their way to the disk.
+    /// Counts bytes that are about to be written.
     pub(super) fn written(&self, bytes: u64) {
         self.written_bytes.fetch_add(bytes, Relaxed);
     }
 
-    /// The state, looked up again if the last look is too old or too much was written since.
+    /// Returns the state, refreshing it if the last check is too old or too much was written since.
     pub(super) fn state(&self) -> SpaceState {
         let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let old = now_ms.saturating_sub(self.checked_ms.load(Relaxed)) >= REFRESH_MS;
@@ -88,7 +88,7 @@ impl SpaceGuard {
         match file_system(&self.path) {
             Ok((free, _)) => {
                 self.free_bytes.store(free, Relaxed);
-                // Leaving takes a quarter more than entering, lest the state flap.
+                // Hysteresis: leaving the low state requires 25% more free space than entering it.
                 let was_low = self.low.load(Relaxed);
                 let margin = if was_low { self.reserve_bytes / 4 } else { 0 };
                 let low = free < self.reserve_bytes + margin;
@@ -97,12 +97,12 @@ impl SpaceGuard {
                     tracing::warn!(low, free_bytes = free, "storage space state changed");
                 }
             }
-            Err(error) => tracing::warn!(%error, "free space is unknown"),
+            Err(error) => tracing::warn!(%error, "failed to determine the free disk space"),
         }
     }
 }
 
-/// Bytes available and bytes in all of the file system that holds `path`.
+/// Returns the available and total bytes of the file system that holds `path`.
 pub(super) fn file_system(path: &Path) -> Result<(u64, u64)> {
     let fs = rustix::fs::statvfs(path).map_err(|errno| Error::from(std::io::Error::from(errno)))?;
     Ok((

@@ -1,16 +1,16 @@
-//! Writes that RocksDB holds back.
+//! Handling of RocksDB write stalls.
 //!
-//! Where flushes or compactions don't keep up, RocksDB lets writers wait: some milliseconds each, or until there is room,
-//! however long that takes. Those who write here are mostly tasks of tokio, and two that wait would keep two cores from
-//! everything else: heartbeats, votes, health checks. So a write is first tried without waiting, which costs nothing. Only if
-//! it would have to wait, the thread is taken out of the runtime for that time.
+//! When flushes or compactions fall behind, RocksDB delays each write by some milliseconds, or stops writes
+//! indefinitely. Most writers are tokio tasks, and a stalled one would block a worker thread that heartbeats, votes and
+//! health checks need. A write is therefore first tried without waiting, which costs nothing. Only a write that would
+//! stall moves its thread out of the runtime.
 
 use super::failure;
 use crate::error::Result;
 use rocksdb::{DB, ErrorKind, WriteBatch, WriteOptions};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// Writes what `encode` makes; `options` but for the waiting.
+/// Writes the batch that `encode` builds, overriding only the `no_slowdown` setting of `options`.
 pub(super) fn write(
     db: &DB,
     mut options: WriteOptions,
@@ -26,7 +26,8 @@ pub(super) fn write(
     aside(|| db.write_opt(batch, &options)).map_err(failure)
 }
 
-/// Runs what may block, so that the tasks of a runtime go on elsewhere. A runtime of one thread has no other.
+/// Runs blocking work while the runtime moves its other tasks to another worker. A current-thread runtime runs the work
+/// inline.
 pub(super) fn aside<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
@@ -42,10 +43,10 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
     const BUFFER_BYTES: usize = 64 << 10;
-    /// The third of them has to wait until the first is in a table.
+    /// The number of writes. The third stalls until the first is flushed.
     const WRITES: u8 = 4;
 
-    /// A database on a disk so slow that a flush takes seconds.
+    /// Opens a database that is rate-limited so that a flush takes seconds.
     fn slow(path: &std::path::Path) -> DB {
         let mut options = Options::default().database();
         options.create_if_missing(true);
@@ -56,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_is_held_back_holds_no_task_back() {
+    fn stalled_write_does_not_block_other_tasks() {
         let directory = tempfile::tempdir().expect("directory");
         let db = Arc::new(slow(directory.path()));
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -84,12 +85,14 @@ mod tests {
             stopped.expect("a number") == Some(1)
         };
         while !is_held_back() {
-            assert!(!writer.is_finished(), "no write was held back");
+            assert!(!writer.is_finished(), "no write was stalled");
             std::thread::yield_now();
         }
         let seen = runtime.spawn(async move { writes.load(SeqCst) });
-        let seen = runtime.block_on(seen).expect("it runs");
-        assert!(seen, "the only thread has waited for the writes");
-        runtime.block_on(writer).expect("all is written in the end");
+        let seen = runtime.block_on(seen).expect("the other task runs");
+        assert!(seen, "the stalled write blocked the only worker thread");
+        runtime
+            .block_on(writer)
+            .expect("all writes eventually complete");
     }
 }

@@ -1,4 +1,4 @@
-//! The open database: writing, syncing, and what happens after a failure.
+//! The open database: writes, syncs and failure handling.
 
 use super::blobs::BlobSettings;
 use super::corruption::CorruptionRecord;
@@ -18,37 +18,37 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-/// Names of the column families: on disk for ever.
+/// The column family names, which are part of the on-disk format.
 const LOG: &str = "log";
 const STATE: &str = "state";
-/// RocksDB insists on this one; it stays empty.
+/// RocksDB requires this column family. It stays empty.
 const DEFAULT: &str = "default";
-/// Memtables of all column families, those that wait to be flushed included.
+/// The maximum number of memtables in all column families, including those waiting to be flushed.
 const MEMTABLES_MAX: u64 = 8;
-/// Between two attempts of a write that RocksDB holds back.
+/// The delay between attempts of a stalled write.
 const HELD_BACK_PAUSE: Duration = Duration::from_millis(2);
 
-/// The database with its guard. Shared by engine, snapshots and the sync thread; closes with the
-/// last of them.
+/// The database and its free-space guard. The engine, snapshots and the sync thread share it, and the last owner closes
+/// it.
 pub(super) struct Store {
     db: DB,
     cache: Cache,
-    /// Of reads of single keys, all alike: to make them takes a tenth of such a read.
+    /// Shared options for point reads. Creating them per read would add a tenth to its cost.
     pub(super) reads: ReadOptions,
     path: PathBuf,
     directory: PathBuf,
-    /// As the file says, if it has been written since the open.
+    /// The length in the mark file, if the file has been written since the open.
     manifest: Mutex<Option<manifest::Length>>,
     /// Set once and never cleared: see [`Error::Poisoned`].
     poison: OnceLock<Error>,
     space: SpaceGuard,
-    /// Compactions may be forced, see `reclaim`.
+    /// Whether the disk is small enough for forced compactions when space is low; see `reclaim`.
     is_small: bool,
     /// The target size of a table.
     table_bytes: u64,
-    /// The bytes that flushes may have to write before writes are held back.
+    /// The bytes that flushes may have to write before writes are stalled.
     memtables_bytes: u64,
-    /// Failed flushes and compactions that writes have gone on after.
+    /// The number of background errors after which a write has already succeeded.
     errors_past: AtomicU64,
     /// Whether RocksDB rejects all writes after a failure for lack of space; see `resume`.
     blocked: AtomicBool,
@@ -118,12 +118,12 @@ impl Store {
 
     pub(super) fn family(&self, space: Space) -> Result<&ColumnFamily> {
         let name = Self::family_name(space);
-        // Open creates both and nothing drops them, so this never fails.
+        // `open` creates both families and nothing drops them, so this never fails.
         self.db.cf_handle(name).ok_or(Error::Closed)
     }
 
-    /// A database without the format file is one whose first open was cut short: nobody has
-    /// written to it. Anything in it means the file was lost, and then its version is unknown.
+    /// Checks that a database without a format file is empty, as after an interrupted first open. Any data means that
+    /// the file was lost, and the format version is then unknown.
     fn must_be_empty(&self) -> Result<()> {
         for space in Space::ALL {
             let mut scan = self.db.raw_iterator_cf(self.family(space)?);
@@ -131,7 +131,7 @@ impl Store {
             scan.status().map_err(failure)?;
             if scan.valid() {
                 return Err(Error::Format {
-                    context: "data without a format file".to_owned(),
+                    context: "the database has data but no format file".to_owned(),
                 });
             }
         }
@@ -144,10 +144,10 @@ impl Store {
         }
         let is_low = self.space.state() != SpaceState::Ok;
         if is_low && !batch.is_essential() {
-            return Err(self.no_space("too little is left"));
+            return Err(self.no_space("free disk space is too low"));
         }
         self.space.written(batch.size_bytes() as u64);
-        // Not synced: that would hold RocksDB's write queue, and every other group's applies with it, for an fsync.
+        // A synced write would block RocksDB's write queue, and with it all other groups' applies, for an fsync.
         let mut options = WriteOptions::default();
         options.disable_wal(!batch.is_logged());
         let written = if self.space.free_bytes() < self.memtables_bytes {
@@ -192,13 +192,13 @@ impl Store {
         !self.space.is_low() && self.space.free_bytes() >= self.resume_bytes
     }
 
-    /// Fails all later writes and syncs. Returns their error, which names the first cause.
+    /// Makes all later writes and syncs fail. Returns their error, which names the first cause.
     pub(super) fn poison(&self, cause: Error) -> Error {
         self.poison.get_or_init(|| Error::poisoned(cause)).clone()
     }
 
-    /// For a disk on which the next flush may fail for want of space. RocksDB then holds writes back until
-    /// there is space, so a caller would wait for ever; we wait only as long as nothing has failed.
+    /// Writes on a disk where the next flush may fail for lack of space. RocksDB would then stall the caller until
+    /// space is freed, so this waits only while no flush has failed.
     fn write_or_refuse(&self, batch: &WriteBatch, mut options: WriteOptions) -> Result<()> {
         options.set_no_slowdown(true);
         loop {
@@ -211,8 +211,8 @@ impl Store {
                 Err(_) if self.background_errors() > self.errors_past.load(Relaxed) => {
                     return Err(self.no_space("a flush has failed"));
                 }
-                // Real time on purpose: a flush is under way on a real disk, and RocksDB has no call
-                // that waits for it and not for space.
+                // Real time is intentional: a flush is running on a real disk, and RocksDB has no call that waits for
+                // the flush without also waiting for space.
                 #[allow(clippy::disallowed_methods)]
                 Err(_) => std::thread::sleep(HELD_BACK_PAUSE),
             }
@@ -236,7 +236,7 @@ impl Store {
 
     fn encode(&self, batch: &WriteBatch) -> Result<rocksdb::WriteBatch> {
         let mut writes = rocksdb::WriteBatch::with_capacity_bytes(
-            // Record header, then a tag, a column family and two lengths an operation.
+            // The record header, plus a tag, a column family and two lengths per operation.
             batch.size_bytes() + 16 * batch.len() + 16,
         );
         let (log, state) = (self.family(Space::Log)?, self.family(Space::State)?);
@@ -248,7 +248,7 @@ impl Store {
             match op {
                 Op::Put { space, key, value } => writes.put_cf(&family(space), key, value),
                 Op::Delete { space, key } => writes.delete_cf(&family(space), key),
-                // RocksDB refuses an inverted range; to us it is an empty one.
+                // RocksDB rejects an inverted range, which this engine treats as empty.
                 Op::DeleteRange { start, end, .. } if start >= end => {}
                 Op::DeleteRange { space, start, end } => {
                     writes.delete_range_cf(&family(space), start, end);
@@ -258,10 +258,10 @@ impl Store {
         Ok(writes)
     }
 
-    /// Write out and sync the write-ahead log. The one place that makes data durable.
+    /// Writes out and syncs the WAL. This is the only place that makes logged data durable.
     ///
-    /// RocksDB upholds the order of log and state here: memtables are flushed to files only after
-    /// it has synced the log files that hold their writes, of both column families.
+    /// RocksDB preserves the order of log and state: it flushes a memtable only after syncing the WAL files that hold
+    /// its writes, for both column families.
     pub(super) fn sync(&self) -> Result<()> {
         if let Some(error) = self.poison.get() {
             return Err(error.clone());
@@ -270,10 +270,10 @@ impl Store {
         synced.map_err(|error| self.poison(failure(error)))
     }
 
-    /// Write a space's memtables to tables, and wait until they are durable.
+    /// Flushes a space's memtables to tables and waits until they are durable.
     pub(super) fn flush(&self, space: Space) -> Result<()> {
         self.apply_blob_request();
-        // What the write-ahead log has lost since must not be in a table.
+        // Writes that the WAL has lost in a failed sync must not reach a table.
         match self.poison.get() {
             Some(error) => Err(error.clone()),
             None => {
@@ -283,7 +283,8 @@ impl Store {
         }
     }
 
-    /// The value that is in the tables. Before the first unlogged write also that of a memtable: all in it is logged then.
+    /// Returns the value in the tables. Before the first unlogged write, memtables are read too, because all their data
+    /// is logged.
     pub(super) fn flushed(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>> {
         let mut options = ReadOptions::default();
         options.set_read_tier(ReadTier::Persisted);
@@ -294,12 +295,12 @@ impl Store {
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
-    /// Write down how long the manifest is. A failure only leaves the older word standing.
+    /// Records the length of the manifest. On failure, the previous mark remains valid.
     pub(super) fn note_manifest(&self) {
         // No code that can panic runs under this lock.
         let mut known = self.manifest.lock().unwrap_or_else(PoisonError::into_inner);
         if let Err(error) = manifest::note(&self.path, &self.directory, &mut known) {
-            tracing::warn!(%error, "the length of the manifest cannot be written down");
+            tracing::warn!(%error, "failed to record the length of the manifest");
         }
     }
 
@@ -334,9 +335,9 @@ impl Store {
         self.space.free_bytes().saturating_sub(reserve) / 2
     }
 
-    /// Make free space of what was deleted between two keys, as far as it goes.
+    /// Reclaims as much space as possible from the deletes between two keys.
     pub(super) fn reclaim(&self, space: Space, first: &[u8], last: &[u8]) -> Result<()> {
-        // Both, because they share the write-ahead log.
+        // Both spaces are flushed, because they share the WAL.
         for space in Space::ALL {
             self.flush(space)?;
         }
@@ -389,7 +390,7 @@ impl Store {
             stats.table_readers_bytes += number(properties::ESTIMATE_TABLE_READERS_MEM.as_c_str());
             stats.level0_files += number(level0.as_c_str());
             stats.disk_bytes += number(properties::TOTAL_SST_FILES_SIZE.as_c_str());
-            // Counted for the whole database, whichever family is asked.
+            // These properties are database-wide, whichever family is queried.
             stats.background_errors = number(properties::BACKGROUND_ERRORS.as_c_str());
             stats.snapshots = number(properties::NUM_SNAPSHOTS.as_c_str());
             stats.writes_stopped = number(properties::IS_WRITE_STOPPED.as_c_str()) > 0;

@@ -1,7 +1,7 @@
-//! One thread that makes writes durable for everybody who waits.
+//! The sync thread, which makes writes durable with group commit.
 //!
-//! Requests gather in a queue while a sync runs; the next sync serves all of them. So a thousand
-//! groups that append at once cost one fsync, and a lone one waits for nobody.
+//! Requests queue up while a sync runs, and the next sync serves all of them. A thousand groups that append
+//! concurrently therefore cost one fsync, and a single request is not delayed.
 
 use super::store::Store;
 use crate::error::{Error, Result};
@@ -11,7 +11,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Handle to the sync thread. Dropping it serves what waits and joins the thread.
+/// A handle to the sync thread. Dropping it serves the pending requests and joins the thread.
 pub(super) struct Syncer {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
@@ -24,14 +24,14 @@ struct Shared {
 
 #[derive(Default)]
 struct Queue {
-    /// In order of request; bounded by the callers, who each wait for their own.
+    /// The pending callbacks in request order. The queue is bounded, because each caller waits for its own sync.
     waiting: Vec<SyncDone>,
     closing: bool,
     requests: u64,
     syncs: u64,
     last: Duration,
     total: Duration,
-    /// The beginning of the sync under way.
+    /// The start time of the sync in progress.
     begun: Option<Instant>,
 }
 
@@ -85,8 +85,8 @@ impl Drop for Syncer {
         let Some(thread) = self.thread.take() else {
             return;
         };
-        // A callback may own the last handle of the engine: the thread can't wait for itself, it
-        // ends on its own right after the callback.
+        // A callback may own the last handle of the engine. The thread cannot join itself, and exits right after that
+        // callback.
         if thread.thread().id() != std::thread::current().id() && thread.join().is_err() {
             tracing::error!("the sync thread of the storage engine panicked");
         }
@@ -95,7 +95,7 @@ impl Drop for Syncer {
 
 fn run(shared: &Shared, store: &Store) {
     while let Some(batch) = next(shared) {
-        // Real time on purpose: it measures a real device, and no decision depends on it.
+        // Real time is intentional: it measures a real device, and no decision depends on it.
         #[allow(clippy::disallowed_methods)]
         let begun = Instant::now();
         shared.lock().begun = Some(begun);
@@ -116,15 +116,15 @@ fn run(shared: &Shared, store: &Store) {
             }
         }
     }
-    // RocksDB writes its buffer on close, but doesn't sync it; nobody was promised more, but what an orderly stop leaves
-    // should survive a loss of power too.
+    // RocksDB writes its buffer on close but does not sync it. The contract does not require this sync, but the data of
+    // a clean shutdown should survive a power loss too.
     if !store.is_poisoned() {
         let _ = sync(store);
         store.note_manifest();
     }
 }
 
-/// Everything that waits, or `None` when the engine closes and nothing does.
+/// Waits for and returns all pending callbacks, or `None` if the engine is closing and none are pending.
 fn next(shared: &Shared) -> Option<Vec<SyncDone>> {
     let mut queue = shared.lock();
     loop {

@@ -13,7 +13,7 @@ use crate::Space;
 use crate::error::Result;
 use rocksdb::ReadOptions;
 
-/// Bytes that one step reads. The keeper runs one step a second.
+/// The number of bytes that one step reads. The keeper runs one step per second.
 const STEP_BYTES: usize = 4 << 20;
 /// Added for each key, so that many small keys cost no more CPU than a few large ones.
 const KEY_OVERHEAD_BYTES: usize = 64;
@@ -44,7 +44,7 @@ impl Verifier {
                 Verifier::Reading(..) | Verifier::Paused(_) => locate(store, 0),
             });
         }
-        // The store keeps one finding. A new pass starts when that file is gone.
+        // The store keeps only one finding. A new pass starts when that file is deleted.
         if store.corruption.known().is_some() {
             return Verifier::new();
         }

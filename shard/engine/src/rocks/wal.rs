@@ -1,41 +1,42 @@
-//! Holes in a write-ahead log.
+//! Detection of zero-filled gaps in the write-ahead log (WAL).
 //!
-//! RocksDB takes a record without length and kind for room that was made and not used: it skips the rest of the block
-//! and says nothing. So sectors that have become zero inside of a log, if they begin where a record does, take batches
-//! out of the middle of what is recovered, and what comes after them stays. Such a log is found before RocksDB opens.
+//! RocksDB treats a record with zero length and type as unused preallocated space, and silently skips the rest of the
+//! block. Zeroed sectors that begin at a record boundary therefore drop batches from the middle of the recovered data,
+//! while later batches survive. This module finds such gaps before RocksDB opens.
 //!
-//! In the newest one they may be all that a power loss did: a sync was under way, the file was as long as it should
-//! become, and its sectors don't get to the disk in their order (XFS does so). Then nobody was told of anything behind
-//! the zeros. If they are damage, somebody was. That can't be told apart here, nor has it to be: the log ends before the
-//! zeros, as it does for RocksDB at any other record that isn't as it was written, and the replicas know how far their
-//! logs were synced (see [`super`]). Older ones are synced before a newer one is relied on: what they lack is damage, but
-//! for a power loss in the first sync of a new log, which is refused with it.
+//! In the newest file, a gap can be a normal result of power loss: a sync was in progress, the file had its final
+//! length, and its sectors reached the disk out of order (as on XFS). No write after the gap was then acknowledged. If
+//! the gap is corruption, some were. The two cases cannot be distinguished here, and need not be: the file is truncated
+//! at the gap, as RocksDB does at any other invalid record, and the replicas know how far their logs were synced (see
+//! [`super`]). Older files are synced before a newer one is relied on, so a gap in them is corruption. The exception is
+//! a power loss during the first sync of a new file, which is also rejected.
 //!
-//! **An older log that has lost its end** at a record has no zeros, and may be as long as the manifest knows it to have been
-//! synced. RocksDB finds it out by itself: see `Options::database`. It uses the older log and drops the newer ones.
+//! **An older file truncated at a record boundary** has no zeros, and may still have the synced length recorded in the
+//! manifest. RocksDB detects this itself (see `Options::database`): it replays the older file and discards the newer
+//! ones.
 
 use crate::error::{Error, Result};
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// A log is made of blocks of so many bytes; no record goes over the end of one.
+/// The block size of a WAL file. No record crosses a block boundary.
 const BLOCK_BYTES: usize = 32 << 10;
-/// A checksum, a length of two bytes and a kind.
+/// The size of a record header: a checksum, a two-byte length and a type.
 const HEADER_BYTES: usize = 7;
 
-/// The kind of the first record, which tells of the log before. It is no batch.
+/// The type of the first record, which describes the previous WAL file and is not a batch.
 const LINK: u8 = 130;
 
-/// The end of a log's records, though there is more behind it.
+/// A zero-filled gap, at which the records of a WAL file end before the file does.
 struct Hole<'a> {
     log: &'a Path,
     at: usize,
     goes_on: bool,
 }
 
-/// Before RocksDB opens: the newest log ends where a hole in it begins. A hole in an older one is an error. A database
-/// without any log gets an empty one.
+/// Repairs the WAL before RocksDB opens: truncates the newest file at its first gap, and fails on a gap in an older
+/// file. A database without any WAL file gets an empty one.
 pub(super) fn mend(database: &Path) -> Result<()> {
     let logs = match logs(database) {
         Ok(logs) => logs,
@@ -43,8 +44,8 @@ pub(super) fn mend(database: &Path) -> Result<()> {
         Err(error) => return Err(error.into()),
     };
     if logs.is_empty() && database.join("CURRENT").exists() {
-        // RocksDB would take the loss of one that never was synced, name and all, for damage. It passes over a log that is
-        // older than its tables; those that were synced it misses all the same.
+        // RocksDB would treat the complete loss of a never-synced file as corruption. It ignores a WAL file that is
+        // older than its tables, and still detects missing files that were synced.
         File::create(database.join("000001.log"))?;
         return Ok(());
     }
@@ -52,12 +53,12 @@ pub(super) fn mend(database: &Path) -> Result<()> {
     for (_, log) in &logs {
         let bytes = fs::read(log)?;
         let zeros = zeros(&bytes);
-        // Half a header may be the last that was written.
+        // The last write may have ended within a header.
         let rest = zeros.map_or(link(&bytes), |at| at + HEADER_BYTES);
         let goes_on = bytes[rest..].iter().any(|byte| *byte != 0);
         if let Some(hole) = first.as_ref().filter(|_| goes_on) {
             return Err(Error::Corruption {
-                context: format!("{}: zeros stand where records were", hole.log.display()),
+                context: format!("{}: zero-filled gap in the WAL", hole.log.display()),
             });
         }
         first = first.or(zeros.map(|at| Hole { log, at, goes_on }));
@@ -72,12 +73,12 @@ fn cut(hole: &Hole<'_>) -> Result<()> {
     let file = OpenOptions::new().write(true).open(hole.log)?;
     let log = hole.log.display();
     let bytes = file.metadata()?.len() - hole.at as u64;
-    tracing::warn!(%log, at = hole.at, bytes, "zeros stand in the write-ahead log: what is behind them is dropped");
+    tracing::warn!(%log, at = hole.at, bytes, "zero-filled gap in the WAL; discarding all later records");
     file.set_len(hole.at as u64)?;
     Ok(file.sync_all()?)
 }
 
-/// The logs, the oldest first.
+/// Returns the WAL files, oldest first.
 fn logs(database: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut logs = Vec::new();
     for entry in fs::read_dir(database)? {
@@ -90,7 +91,7 @@ fn logs(database: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     Ok(logs)
 }
 
-/// The length of the record that tells of the log before, if there is one.
+/// Returns the length of the record that describes the previous file, or 0 if there is none.
 fn link(bytes: &[u8]) -> usize {
     match bytes.get(..HEADER_BYTES) {
         Some(header) if header[6] == LINK => record_bytes(header).min(bytes.len()),
@@ -102,8 +103,8 @@ fn record_bytes(header: &[u8]) -> usize {
     HEADER_BYTES + usize::from(u16::from_le_bytes([header[4], header[5]]))
 }
 
-/// The place of the first header without length and kind; `None`: all is records, as far as their lengths
-/// tell.
+/// Returns the offset of the first header with zero length and type, or `None` if the record lengths cover the whole
+/// file.
 fn zeros(bytes: &[u8]) -> Option<usize> {
     let mut at = 0;
     while at + HEADER_BYTES <= bytes.len() {
@@ -131,10 +132,10 @@ mod tests {
         [&header[..], &vec![7; bytes]].concat()
     }
 
-    /// The rest of all logs, the oldest first; `None`: they are refused, and as they were.
+    /// Returns the contents of the files after repair, oldest first, or `None` if they are rejected and left unchanged.
     fn mended(logs: &[&[u8]]) -> Option<Vec<Vec<u8>>> {
         let directory = tempfile::tempdir().unwrap();
-        // Numbers of different lengths: names aren't in their order.
+        // The numbers have different lengths, so the names do not sort in numeric order.
         let path = |at: usize| directory.path().join(format!("{}.log", at + 9));
         for (at, bytes) in logs.iter().enumerate() {
             fs::write(path(at), bytes).unwrap();
@@ -158,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_may_stand_at_the_end() {
+    fn trailing_zeros_are_accepted() {
         let two = [record(100), record(200)].concat();
         let torn = [&two[..], &[0; 600]].concat();
         // The zeros begin in the middle of a header.
@@ -166,13 +167,13 @@ mod tests {
         for log in [&[][..], &two, &torn, &half, &[0; 600]] {
             assert!(stays(&[log]));
         }
-        assert!(stays(&[&two[..250]]), "a torn record is RocksDB's matter");
+        assert!(stays(&[&two[..250]]), "a torn record is left to RocksDB");
         assert!(stays(&[&two, &torn]) && stays(&[&torn, &[]]) && stays(&[&torn, &[0; 100]]));
     }
 
-    /// A loss of power can leave zeros in the log that was being written; the node starts on what is before them.
+    /// A power loss can leave a gap in the file being written. The node starts with the data before the gap.
     #[test]
-    fn the_newest_log_ends_where_zeros_begin() {
+    fn newest_wal_is_truncated_at_a_gap() {
         let two = [record(100), record(200)].concat();
         let hole = [&two[..], &[0; 600], &record(3)].concat();
         assert_eq!(mended(&[&hole]), Some(vec![two.clone()]));
@@ -180,17 +181,13 @@ mod tests {
             mended(&[&two, &hole, &[]]),
             Some(vec![two.clone(), two.clone(), vec![]])
         );
-        assert_eq!(
-            mended(&[&hole, &two]),
-            None,
-            "a newer one comes after the zeros"
-        );
+        assert_eq!(mended(&[&hole, &two]), None, "a newer file follows the gap");
         assert_eq!(mended(&[&[0; 600], &two]), None);
     }
 
-    /// The first record of a new log was written before any batch.
+    /// The first record of a new file is written before any batch.
     #[test]
-    fn a_log_that_only_tells_of_the_one_before_has_nothing_behind_the_zeros() {
+    fn wal_with_only_a_link_record_is_not_data_after_a_gap() {
         let (mut link, batch) = (record(24), record(100));
         link[6] = LINK;
         let hole = [&batch[..], &[0; 600], &batch].concat();
@@ -200,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_database_without_a_log_gets_an_empty_one() {
+    fn database_without_a_wal_gets_an_empty_one() {
         let directory = tempfile::tempdir().unwrap();
         let logs = || logs(directory.path()).unwrap().len();
         mend(directory.path()).unwrap();
@@ -211,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn only_logs_are_looked_at() {
+    fn only_wal_files_are_checked() {
         let directory = tempfile::tempdir().unwrap();
         let table = directory.path().join("000005.sst");
         let bytes = [&[0; 600][..], &record(3)].concat();
@@ -220,9 +217,9 @@ mod tests {
         assert_eq!(fs::read(&table).unwrap(), bytes);
     }
 
-    /// The end of a block that has no room for a header is filled with zeros.
+    /// The end of a block is padded with zeros if a header does not fit.
     #[test]
-    fn the_rest_of_a_block_is_no_hole() {
+    fn block_padding_is_not_a_gap() {
         let full = record(BLOCK_BYTES - HEADER_BYTES - 5);
         assert!(stays(&[&[&full[..], &[0; 5], &record(10)].concat()]));
     }

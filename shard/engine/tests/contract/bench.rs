@@ -1,4 +1,4 @@
-//! An engine under test, and how to crash it.
+//! The engine under test, with crash simulation.
 
 use caucus_engine::memory::MemoryEngine;
 use caucus_engine::rocks::{Options, RocksEngine};
@@ -32,8 +32,8 @@ impl Bench {
         }
     }
 
-    /// The engine that another process would find if this one died now. What RocksDB has not
-    /// written out yet is in its memory, so a copy of its files is what a crash leaves.
+    /// Simulates a crash and returns the recovered engine. RocksDB keeps unwritten data in memory, so a copy of its
+    /// files is what a crash would leave.
     pub(crate) fn crash(self) -> Self {
         match self {
             Bench::Memory(engine) => Bench::Memory(engine.crash()),
@@ -60,7 +60,7 @@ fn copy_directory(from: &Path, to: &Path) {
     }
 }
 
-/// Sync and wait.
+/// Requests a sync and waits for it.
 pub(crate) fn sync(engine: &dyn Engine) -> Result<(), Error> {
     let (sender, receiver) = mpsc::channel();
     engine.sync(Box::new(move |outcome| {
@@ -69,7 +69,7 @@ pub(crate) fn sync(engine: &dyn Engine) -> Result<(), Error> {
     receiver.recv().expect("the callback is called")
 }
 
-/// Everything a reader finds in a range.
+/// Returns all pairs that a reader finds in a range.
 pub(crate) fn pairs(
     reader: &(impl Reader + ?Sized),
     space: Space,

@@ -1,4 +1,4 @@
-//! The cases of the contract.
+//! The test cases of the contract.
 
 use crate::bench::{Bench, pairs, sync};
 use bytes::Bytes;
@@ -19,7 +19,7 @@ fn get(reader: &(impl Reader + ?Sized), space: Space, key: &str) -> Option<Bytes
     reader.get(space, key.as_bytes()).expect("get")
 }
 
-/// `a` to `e`, each with itself as its value.
+/// Writes the keys `a` to `e`, each with itself as its value.
 fn letters(engine: &dyn Engine) {
     for letter in ["a", "b", "c", "d", "e"] {
         put(engine, State, letter, letter);
@@ -51,7 +51,7 @@ pub(crate) fn reads_see_writes_on_return(bench: Bench) {
     assert_eq!(get(engine, State, "k").as_deref(), Some(&b"2"[..]));
     engine
         .write(WriteBatch::new())
-        .expect("an empty batch is fine");
+        .expect("an empty batch is accepted");
     assert_eq!(engine.space(), SpaceState::Ok);
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn appended_batches_are_one(bench: Bench) {
     assert!(!first.is_essential());
     let mut second = WriteBatch::new();
     second.delete(Log, "a");
-    assert!(second.is_essential(), "deletes are");
+    assert!(second.is_essential(), "a batch of deletes is essential");
     second.put(State, "b", "2");
     first.append(second.essential());
     assert!(first.is_essential());
@@ -135,7 +135,7 @@ pub(crate) fn multi_get_keeps_the_order(bench: Bench) {
     assert_eq!(engine.multi_get(State, &[]).expect("multi_get"), []);
 }
 
-/// So that arrays of literals become arrays of keys.
+/// Converts string literals to keys in `map` calls.
 trait FromStaticStr {
     fn from_static_str(text: &'static str) -> Self;
 }
@@ -179,7 +179,7 @@ pub(crate) fn scans_seek_within_bounds(bench: Bench) {
     let engine = bench.engine();
     letters(engine);
     let snapshot = engine.snapshot();
-    // Bounds are b..e throughout: b, c and d are within.
+    // The bounds are always b..e, which contain b, c and d.
     let table = [
         (Forward, "c", Some("c"), Some("d")),
         (Forward, "bb", Some("c"), Some("d")),
@@ -272,7 +272,7 @@ pub(crate) fn a_callback_may_use_the_engine(bench: Bench) {
     engine.sync(Box::new(move |_| {
         put(&*owned, State, "k", "from the callback");
         let value = get(&*owned, State, "k");
-        // The last handle may go here, on the engine's own thread.
+        // This may drop the last handle, on the engine's own thread.
         drop(owned);
         let _ = sender.send(value);
     }));
@@ -296,7 +296,7 @@ pub(crate) fn a_crash_keeps_what_was_synced(bench: Bench) {
     assert_eq!(value.as_deref(), Some(&b"after"[..]));
 }
 
-/// An unlogged batch is lost unless it was flushed; what is logged, and after it, is not.
+/// An unlogged batch is lost unless it was flushed, while a later logged batch survives.
 pub(crate) fn an_unlogged_batch_lives_from_its_flush_on(bench: Bench) {
     let write = |engine: &dyn Engine, value: &'static str| {
         let mut batch = WriteBatch::new();
@@ -325,8 +325,7 @@ pub(crate) fn an_unlogged_batch_lives_from_its_flush_on(bench: Bench) {
     assert_eq!(get(engine, State, "l").as_deref(), Some(&b"logged"[..]));
 }
 
-/// Batches that are left out of the log may be made again from it: so the log itself is never left
-/// out.
+/// Unlogged batches are replayed from the Raft log, so writes to the log never bypass the WAL.
 pub(crate) fn a_batch_of_the_log_is_logged_in_any_case(bench: Bench) {
     let mut batch = WriteBatch::new();
     batch.put(Log, "k", "1");
@@ -365,7 +364,7 @@ pub(crate) fn keys_and_values_may_be_any_bytes(bench: Bench) {
     assert!(found.iter().map(|(key, _)| key).eq(&sorted));
 }
 
-/// The keys that a visit passes on, up to `last`.
+/// Returns the keys that a visit yields, up to `last`.
 fn visit(scan: &mut (dyn Scan + Send + '_), last: &str) -> String {
     let mut seen = String::new();
     let mut visitor = |key: &[u8], value: &[u8]| {

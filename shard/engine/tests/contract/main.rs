@@ -1,4 +1,4 @@
-//! One contract, both engines.
+//! The contract test suite, which runs against both engines.
 
 mod bench;
 mod cases;
@@ -6,7 +6,7 @@ mod prefix;
 
 use bench::Bench;
 
-/// Make each case a test of each engine.
+/// Generates a test for each case and each engine.
 macro_rules! contract {
     ($($case:ident),* $(,)?) => {
         mod memory {

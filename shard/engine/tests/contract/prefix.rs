@@ -1,5 +1,5 @@
-//! Random batches against a model: reads agree at each step, and a crash leaves a prefix of the
-//! batches that holds at least all synced ones.
+//! Property tests of random batches against a model: reads match at each step, and a crash leaves a prefix of the
+//! batches that includes all synced ones.
 
 use crate::bench::{Bench, pairs, sync};
 use caucus_engine::{Direction, Engine, Space, WriteBatch};
@@ -74,7 +74,7 @@ fn dump(engine: &dyn Engine) -> Model {
         .collect()
 }
 
-/// Run the steps; the states after each, and how many of them a crash must keep.
+/// Runs the steps. Returns the state after each, and the number of steps that a crash must preserve.
 fn run(engine: &dyn Engine, steps: &[Step]) -> (Vec<Model>, usize) {
     let mut states = vec![Model::new()];
     let mut synced = 0;
@@ -97,7 +97,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn memory_recovers_the_prefix_it_is_told_to(steps in steps(), keep in 0usize..30) {
+    fn memory_recovers_the_requested_prefix(steps in steps(), keep in 0usize..30) {
         let Bench::Memory(engine) = Bench::memory() else { unreachable!() };
         let snapshot_of_nothing = engine.snapshot();
         let (states, synced) = run(&engine, &steps);
@@ -115,7 +115,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 12, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn rocks_recovers_a_prefix_with_all_synced(steps in steps()) {
+    fn rocks_recovers_a_prefix_with_all_synced_batches(steps in steps()) {
         let bench = Bench::rocks();
         let (states, synced) = run(bench.engine(), &steps);
         let bench = bench.crash();

@@ -1,8 +1,8 @@
-//! Files that are not as they were written: bits flipped, ranges zeroed, ends cut, files gone.
+//! File corruption tests: flipped bits, zeroed ranges, truncation and missing files.
 //!
-//! The engine may refuse to open, or to read; or all is there. One thing more it may do, with a damaged write-ahead
-//! log only: have a shorter prefix of the batches. It can't tell that from a torn tail; the replicas can, who know
-//! how far their logs were synced (`caucus-raft`, `tests/damage.rs`). It must never have anything else.
+//! The engine must fail to open, fail to read, or return all data. With a corrupt WAL only, it may also return a
+//! shorter prefix of the batches, because it cannot distinguish that from a torn tail. The replicas can, because they
+//! know how far their logs were synced (`caucus-raft`, `tests/damage.rs`). Any other result is a failure.
 
 use crate::model::{self, Contents, Model, Told};
 use crate::rocks::copy_directory;
@@ -16,12 +16,12 @@ use std::sync::mpsc;
 use tempfile::TempDir;
 
 const BATCHES: u64 = 400;
-/// Damages of each kind to each file.
+/// The number of times that each kind of corruption is applied to each file.
 const TIMES: u64 = 2;
-/// RocksDB's logs are made of blocks of so many bytes.
+/// The block size of RocksDB's log files.
 const BLOCK_BYTES: usize = 32 << 10;
 
-/// A change of a file.
+/// A kind of file corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Damage {
     Flip,
@@ -41,7 +41,7 @@ const ALL: [Damage; 6] = [
     Damage::Remove,
 ];
 
-/// The result of it.
+/// The engine's behavior after a corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Verdict {
     RefusedToOpen,
@@ -50,13 +50,13 @@ enum Verdict {
     Shorter,
 }
 
-/// An engine that has had many batches, all synced, in tables and in several write-ahead logs.
+/// An engine directory with many synced batches, spread over tables and several WAL files.
 struct Template {
     directory: TempDir,
     model: Model,
 }
 
-/// The log's tables are flushed often; the state's seldom, so that old write-ahead logs are needed.
+/// Returns options that flush the log space often and the state space rarely, so that old WAL files stay live.
 fn options() -> Options {
     Options {
         write_buffer_bytes: 64 << 10,
@@ -67,7 +67,8 @@ fn options() -> Options {
     }
 }
 
-/// Nothing here has to outlive the machine, and there are hundreds of opens with all their syncs.
+/// Returns a directory in memory if possible: the data need not be durable, and the test opens and syncs hundreds of
+/// times.
 fn in_memory() -> TempDir {
     tempfile::tempdir_in("/dev/shm")
         .or_else(|_| tempfile::tempdir())
@@ -102,16 +103,18 @@ impl Template {
         }
         sync(&engine);
         drop(engine);
-        // A look moves all from the write-ahead logs into tables.
+        // Inspect a copy, because opening flushes the WAL into tables.
         let copy = in_memory();
         copy_directory(directory.path(), copy.path());
-        let found = look(copy.path()).expect("nothing is damaged");
+        let found = look(copy.path()).expect("the template is not corrupt");
         let told = Told {
             synced: BATCHES,
             written: BATCHES,
             flushed: 0,
         };
-        model.go_on(told, &found).expect("nothing is damaged");
+        model
+            .go_on(told, &found)
+            .expect("the template matches the model");
         Template { directory, model }
     }
 
@@ -121,7 +124,7 @@ impl Template {
             for entry in fs::read_dir(self.directory.path().join(directory)).expect("list") {
                 let name = entry.expect("entry").file_name();
                 let path = Path::new(directory).join(name);
-                // Written for people; and held while it is open.
+                // The info log and the lock file hold no data.
                 let is_data = !["LOG", "LOCK"].contains(&kind(&path).as_str());
                 if is_data && self.directory.path().join(&path).is_file() {
                     files.push(path);
@@ -132,15 +135,16 @@ impl Template {
         files
     }
 
-    /// The length of a manifest, by its mark.
+    /// Returns the length that the mark records for `file`, if it is the manifest.
     fn marks(&self, file: &Path) -> Option<u64> {
         let mark = fs::read_to_string(self.directory.path().join("MANIFEST-MARK")).expect("synced");
-        let (name, rest) = mark.split_once(' ').expect("three words");
-        let (bytes, _) = rest.split_once(' ').expect("three words");
+        let (name, rest) = mark.split_once(' ').expect("the mark has three fields");
+        let (bytes, _) = rest.split_once(' ').expect("the mark has three fields");
         (file.file_name()? == name).then(|| bytes.parse().expect("a number"))
     }
 
-    /// None if the file is too small to be damaged so.
+    /// Corrupts a copy of the file and classifies the result. Returns `None` if this corruption does not apply to the
+    /// file.
     fn judge(
         &self,
         file: &Path,
@@ -150,7 +154,7 @@ impl Template {
         let copy = in_memory();
         copy_directory(self.directory.path(), copy.path());
         let hurt_file = copy.path().join(file);
-        // A cut in what was written after the last mark can't be seen.
+        // Truncation after the last mark is undetectable.
         if !hurt(&hurt_file, damage, random)
             || self
                 .marks(file)
@@ -190,7 +194,7 @@ fn look(path: &Path) -> Result<Contents, Refusal> {
     model::contents(&engine).map_err(|_| Refusal::Read)
 }
 
-/// Whether there was anything to damage.
+/// Corrupts a file, and returns whether it changed.
 fn hurt(path: &Path, damage: Damage, random: &mut Random) -> bool {
     let mut bytes = fs::read(path).expect("read");
     let whole = bytes.clone();
@@ -225,8 +229,8 @@ fn zero(bytes: &mut [u8], from: usize, length: usize) {
     bytes[from..end].fill(0);
 }
 
-/// The ends of the records in one of RocksDB's logs: checksum, length (2 bytes), kind, data; none goes over the end
-/// of a block. Nonsense, but harmless, for a file that is no such log.
+/// Returns the end offsets of the records in a RocksDB log file. A record is a checksum, a two-byte length, a type and
+/// the data, and never crosses a block boundary. For other files, the result is meaningless but harmless.
 fn record_ends(bytes: &[u8]) -> Vec<usize> {
     let mut ends = Vec::new();
     let mut at = 0;
@@ -257,7 +261,7 @@ fn kind(file: &Path) -> String {
 }
 
 #[test]
-fn no_damage_goes_unseen() {
+fn no_corruption_goes_undetected() {
     let mut seen: BTreeMap<(String, Damage, Verdict), u64> = BTreeMap::new();
     let mut wrong = Vec::new();
     for seed in 1..=2 {
@@ -289,7 +293,7 @@ fn no_damage_goes_unseen() {
             .filter(|((of, _, said), _)| of == kind && *said == verdict);
         counts.map(|(_, count)| count).sum::<u64>()
     };
-    // A damage that is never done proves nothing.
+    // Check that each expected result occurred at least once.
     assert!(verdicts("log", Verdict::Shorter) > 0, "{seen:?}");
     assert!(verdicts("log", Verdict::RefusedToOpen) > 0, "{seen:?}");
     assert!(verdicts("sst", Verdict::RefusedToRead) > 0, "{seen:?}");

@@ -1,32 +1,32 @@
-//! From death to death.
+//! One run of an engine, from open to crash.
 
 use crate::model::{Contents, Model, Told};
 use caucus_power::random::Random;
 
 const BATCHES_MAX: u64 = 300;
-/// The calls of a life in which the disk matters, roughly; a compaction alone has some dozens.
+/// The approximate number of disk-related system calls in one run. A compaction alone makes dozens.
 const MOMENTS_MAX: u64 = 300;
-/// Those of an open.
+/// The approximate number of such calls during an open.
 const EARLY_MOMENTS_MAX: u64 = 40;
 
 /// The step after a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Then {
     Nothing,
-    /// Ask for a sync and go on.
+    /// Request a sync without waiting.
     Sync,
-    /// Ask for a sync and wait for it.
+    /// Request a sync and wait for it.
     SyncAndWait,
     Compact,
     Flush,
 }
 
-/// An engine's life until it dies.
+/// The plan of one run, up to its crash.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
-    /// A batch each.
+    /// One step per batch.
     pub(crate) steps: Vec<Then>,
-    /// It dies at this call of the system at the latest, if it has a disk.
+    /// The system call at which a disk-based engine crashes at the latest.
     pub(crate) dies_at: Option<u64>,
 }
 
@@ -34,7 +34,7 @@ impl Plan {
     pub(crate) fn new(seed: u64, life: u64) -> Plan {
         let mut random = Random::nth(seed ^ 0x706c_616e, life);
         let batches = 1 + random.below(BATCHES_MAX);
-        // Some sync all the time, some hardly ever.
+        // The sync frequency varies widely between runs.
         let pace = 2 + random.below(30);
         let step = |random: &mut Random| match random.below(pace) {
             0 => Then::SyncAndWait,
@@ -55,33 +55,33 @@ impl Plan {
     }
 }
 
-/// An engine that can lose power.
+/// An engine under test that supports simulated power loss.
 pub(crate) trait Subject {
-    /// Opens it, goes on from what is there, and loses power.
+    /// Opens the engine, continues from the recovered state, and simulates a power loss.
     fn run(&mut self, model: &Model, plan: &Plan, coverage: &mut Coverage) -> Told;
 
-    /// The findings of the next one to open it; in words if that fails.
+    /// Returns the contents that the next open recovers, or an error message.
     fn contents(&mut self) -> Result<Contents, String>;
 }
 
-/// The events, in numbers of deaths.
+/// The number of crashes with each kind of event.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Coverage {
     pub(crate) deaths: u64,
-    /// Un-synced batches were lost.
+    /// Crashes that lost unsynced batches.
     pub(crate) lost: u64,
-    /// Un-synced batches were kept.
+    /// Crashes that kept unsynced batches.
     pub(crate) kept: u64,
-    /// Unlogged batches were lost of which the log knows.
+    /// Crashes that lost unlogged batches whose logged counterparts survived.
     pub(crate) unmade: u64,
-    /// Nothing was written: it died while it was opened.
+    /// Crashes during the open, before any write.
     pub(crate) deaths_in_recovery: u64,
-    /// Names of files were lost.
+    /// Crashes that lost directory entries.
     pub(crate) names_lost: u64,
 }
 
 impl Coverage {
-    /// A fault that hasn't happened proves nothing.
+    /// Asserts that each kind of loss occurred often enough for the test to be meaningful.
     pub(crate) fn must_be_wide(&self) {
         assert!(
             self.lost > self.deaths / 10 && self.kept > self.deaths / 20,
@@ -91,7 +91,7 @@ impl Coverage {
     }
 }
 
-/// Lives so often as it dies; what broke the promise, if anything did. The deaths before that are counted too.
+/// Runs `deaths` crash cycles and returns the first violation, if any. Earlier crashes still count in `coverage`.
 pub(crate) fn live(
     subject: &mut dyn Subject,
     seed: u64,
@@ -104,7 +104,7 @@ pub(crate) fn live(
         let told = subject.run(&model, &Plan::new(seed, life), coverage);
         let found = subject.contents();
         let gone_on = found.and_then(|found| model.go_on(told, &found));
-        gone_on.map_err(|why| format!("after death {life}: {why}"))?;
+        gone_on.map_err(|why| format!("after crash {life}: {why}"))?;
         coverage.deaths += 1;
         coverage.lost += u64::from(model.count < told.written);
         coverage.kept += u64::from(model.count > told.synced.max(before));

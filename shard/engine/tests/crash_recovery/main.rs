@@ -1,12 +1,13 @@
-//! Engines live, die of power loss and live again: both against one small model, all from a seed.
+//! Seeded crash recovery tests, which check both engines against one model across repeated power losses.
 //!
 //! ```text
-//!   open ─▶ batches, syncs, compactions ─▶ power loss ─▶ what is there? ─▶ open ─▶ ...
+//!   open ─▶ batches, syncs, compactions ─▶ power loss ─▶ check contents ─▶ open ─▶ ...
 //! ```
 //!
-//! What is there must be a prefix of the batches that were written, with all that were synced, whole, and the same
-//! in both spaces. Of the unlogged batches it is a prefix too, with all that were flushed, and none ahead of the log. If
-//! the memory engine kept another promise than RocksDB does on a disk, a simulation on it would prove a fiction.
+//! The recovered data must be a prefix of the written batches that includes all synced ones, with each batch complete
+//! and the same prefix in both spaces. The unlogged batches must also be a prefix that includes all flushed ones and is
+//! not ahead of the log. Simulations are valid only if the memory engine gives the same guarantees as RocksDB on a
+//! disk.
 
 mod damage;
 mod life;
@@ -19,13 +20,14 @@ use life::{Coverage, live};
 use memory::Memory;
 use rocks::Rocks;
 
-/// The power losses of each RocksDB engine; with [`ROCKS_LIVES`] these are the crash points of the gate.
+/// The number of power losses per RocksDB seed. Multiplied by [`ROCKS_LIVES`], it gives the crash points that CI
+/// covers.
 const ROCKS_DEATHS: u64 = 6;
 const ROCKS_LIVES: u64 = 12;
 const MEMORY_DEATHS: u64 = 12;
 const MEMORY_LIVES: u64 = 60;
 
-/// The seeds that are tried at most until each kind of loss was seen.
+/// The maximum number of seeds to try until each kind of loss has occurred.
 const ZEROS_LIVES_MAX: u64 = 100;
 
 fn all(lives: u64, mut one: impl FnMut(u64, &mut Coverage) -> Result<(), String>) -> Coverage {
@@ -38,7 +40,7 @@ fn all(lives: u64, mut one: impl FnMut(u64, &mut Coverage) -> Result<(), String>
     all
 }
 
-/// So many of the seeds are found out.
+/// Returns the number of seeds that detect a violation, and their messages.
 fn found_out(
     lives: u64,
     mut one: impl FnMut(u64, &mut Coverage) -> Result<(), String>,
@@ -51,7 +53,7 @@ fn found_out(
 }
 
 #[test]
-fn the_memory_engine_keeps_its_promises() {
+fn memory_engine_meets_its_durability_guarantees() {
     let coverage = all(MEMORY_LIVES, |seed, seen| {
         live(&mut Memory::new(), seed, MEMORY_DEATHS, seen)
     });
@@ -59,7 +61,7 @@ fn the_memory_engine_keeps_its_promises() {
 }
 
 #[test]
-fn the_memory_engine_is_found_out_if_it_forgets() {
+fn skipped_sync_in_the_memory_engine_is_detected() {
     let (found, said) = found_out(10, |seed, seen| {
         live(&mut Memory::forgetful(), seed, MEMORY_DEATHS, seen)
     });
@@ -67,7 +69,7 @@ fn the_memory_engine_is_found_out_if_it_forgets() {
 }
 
 #[test]
-fn a_log_that_relies_on_unflushed_state_is_found_out() {
+fn log_that_relies_on_unflushed_state_is_detected() {
     let (found, said) = found_out(10, |seed, seen| {
         live(&mut Memory::relying_on_all(), seed, MEMORY_DEATHS, seen)
     });
@@ -76,21 +78,21 @@ fn a_log_that_relies_on_unflushed_state_is_found_out() {
 }
 
 #[test]
-fn rocksdb_keeps_its_promises() {
+fn rocksdb_meets_its_durability_guarantees() {
     let coverage = all(ROCKS_LIVES, |seed, seen| {
         live(&mut Rocks::new(None), seed, ROCKS_DEATHS, seen)
     });
     coverage.must_be_wide();
-    assert!(coverage.names_lost > 0, "no name of a file was lost");
+    assert!(coverage.names_lost > 0, "no directory entry was lost");
     assert!(
         coverage.deaths_in_recovery > 0,
-        "none died while it was opened"
+        "no crash occurred during recovery"
     );
 }
 
-/// Planted: the write-ahead log is never synced.
+/// Planted bug: the WAL is never synced.
 #[test]
-fn rocksdb_is_found_out_if_it_leaves_out_the_sync() {
+fn skipped_wal_sync_is_detected() {
     let (found, said) = found_out(3, |seed, seen| {
         live(&mut Rocks::new(Some(".log")), seed, ROCKS_DEATHS, seen)
     });
@@ -98,31 +100,31 @@ fn rocksdb_is_found_out_if_it_leaves_out_the_sync() {
     assert!(said.contains("synced"), "{said}");
 }
 
-/// Planted: tables are never synced. What was moved from the log into them is lost with them.
+/// Planted bug: tables are never synced, so data that was flushed from the WAL into them is lost.
 #[test]
-fn rocksdb_is_found_out_if_it_leaves_out_the_sync_of_tables() {
+fn skipped_table_sync_is_detected() {
     let (found, said) = found_out(3, |seed, seen| {
         live(&mut Rocks::new(Some(".sst")), seed, ROCKS_DEATHS, seen)
     });
     assert_eq!(found, 3, "{said}");
 }
 
-/// Planted: blob files are never synced. Only the first and the third seed write any.
+/// Planted bug: blob files are never synced. Only the first and third seeds write any.
 #[test]
-fn rocksdb_is_found_out_if_it_leaves_out_the_sync_of_blob_files() {
+fn skipped_blob_file_sync_is_detected() {
     let (found, said) = found_out(3, |seed, seen| {
         live(&mut Rocks::new(Some(".blob")), seed, ROCKS_DEATHS, seen)
     });
     assert_eq!(found, 2, "{said}");
 }
 
-/// A manifest with zeros in its last record can't be told from a damaged one: then it doesn't open. A write-ahead
-/// log is used up to the zeros.
+/// A manifest with zeros in its last record is indistinguishable from a corrupt one, so the open fails. A WAL is
+/// replayed up to the zeros.
 #[test]
-fn zeros_where_data_was_are_a_shorter_prefix_or_a_refusal() {
+fn zeroed_data_yields_a_shorter_prefix_or_fails_the_open() {
     let mut coverage = Coverage::default();
     let wide = |seen: &Coverage| seen.lost > 0 && seen.kept > 0;
-    // How far a life gets before it is refused depends on RocksDB's threads, so their number isn't fixed.
+    // How far a run gets before an open fails depends on RocksDB's threads, so the number of seeds is not fixed.
     for seed in 1..=ZEROS_LIVES_MAX {
         let mut subject = Rocks::losing(Loss::Zeros);
         if let Err(why) = live(&mut subject, seed, ROCKS_DEATHS, &mut coverage) {

@@ -1,4 +1,4 @@
-//! The memory engine loses power.
+//! Simulated power loss for the memory engine.
 
 use crate::life::{Coverage, Plan, Subject, Then};
 use crate::model::{self, Contents, Model, Told};
@@ -8,14 +8,14 @@ use caucus_power::random::Random;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Some dozens of unlogged batches.
+/// The flush threshold, which is a few dozen unlogged batches.
 const FLUSH_BYTES: usize = 1000;
 
 pub(crate) struct Memory {
     engine: MemoryEngine,
-    /// Planted: it says that it is synced and isn't.
+    /// Planted bug: syncs are acknowledged but not performed.
     forgets: bool,
-    /// Planted: the log relies on all that was written.
+    /// Planted bug: the log relies on all written state, including unflushed state.
     relies_on_all: bool,
 }
 
@@ -49,7 +49,7 @@ impl Memory {
         }
         let synced = Arc::clone(synced);
         self.engine.sync(Box::new(move |outcome| {
-            outcome.expect("no fault is planned");
+            outcome.expect("no fault is injected");
             synced.fetch_max(number, Ordering::Relaxed);
         }));
     }
@@ -61,7 +61,7 @@ impl Subject for Memory {
         let (mut number, mut flushed) = (model.count, model.made);
         self.engine.hold_syncs();
         self.engine.flush_at(FLUSH_BYTES);
-        let write = |batch| self.engine.write(batch).expect("no fault is planned");
+        let write = |batch| self.engine.write(batch).expect("no fault is injected");
         (model.made..number).for_each(|again| write(model::unlogged(model.seed, again)));
         for then in &plan.steps {
             let relied = match self.relies_on_all {

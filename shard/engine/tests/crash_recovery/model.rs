@@ -1,46 +1,46 @@
-//! The model: batches that a seed gives, and a map.
+//! The model: batches generated from a seed, and a map of the expected contents.
 //!
-//! After each batch comes one that isn't logged, as a state machine writes what an entry of the log changes. A power loss
-//! may take back any number of the last ones; the next life makes them again. Never those that a logged batch relies on,
-//! as a log does from which they were removed.
+//! Each logged batch is followed by an unlogged one, as when a state machine applies a log entry. A power loss may drop
+//! any suffix of the unlogged batches, and the next run replays them. It must never drop one that a logged batch relies
+//! on, as a log does after purging the corresponding entries.
 
 use caucus_engine::{Direction, Engine, Reader, Space, WriteBatch};
 use caucus_power::random::Random;
 use std::collections::BTreeMap;
 
-/// Everything in both spaces.
+/// The contents of both spaces.
 pub(crate) type Contents = BTreeMap<(Space, Vec<u8>), Vec<u8>>;
 
 const KEYS: u64 = 400;
 const OPS_MAX: u64 = 8;
 const VALUE_BYTES_MAX: u64 = 3000;
-/// In both spaces: how many batches were written.
+/// The key, in both spaces, of the number of written batches.
 const COUNT: &[u8] = b"count";
-/// In the log: how many unlogged batches there must be.
+/// The log key of the number of unlogged batches that must exist.
 const RELIED: &[u8] = b"relied";
-/// In the state: how many unlogged batches were written.
+/// The state key of the number of written unlogged batches.
 pub(crate) const MADE: &[u8] = b"made";
-/// All that unlogged batches write begins so.
+/// The prefix of the keys that unlogged batches write.
 const MADE_KEY: &str = "made ";
 
-/// The batches that were written so far.
+/// The expected state after the batches written so far.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Model {
     pub(crate) seed: u64,
     pub(crate) count: u64,
     pub(crate) contents: Contents,
-    /// The number of unlogged batches that were there last.
+    /// The number of unlogged batches at the last recovery.
     pub(crate) made: u64,
 }
 
-/// The engine's words before it died.
+/// The progress that the engine reported before it crashed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Told {
-    /// Batches that a completed sync covers.
+    /// The number of batches covered by a completed sync.
     pub(crate) synced: u64,
-    /// Batches that may have been written.
+    /// The number of batches that may have been written.
     pub(crate) written: u64,
-    /// Unlogged batches that a completed flush covers.
+    /// The number of unlogged batches covered by a completed flush.
     pub(crate) flushed: u64,
 }
 
@@ -54,7 +54,7 @@ fn key(number: u64) -> Vec<u8> {
     format!("key {number:04}").into_bytes()
 }
 
-/// The batch with this number, of the life of this seed.
+/// Returns the operations of batch `number` for a seed.
 fn actions(seed: u64, number: u64) -> Vec<Action> {
     let mut random = Random::nth(seed, number);
     let ops = random.below(OPS_MAX);
@@ -73,7 +73,7 @@ fn action(random: &mut Random) -> Action {
         0 => Action::Delete(space, key(first)),
         1 => Action::DeleteRange(space, key(first), key(first + random.below(20))),
         _ => {
-            // Half of it compresses to nothing, half doesn't compress.
+            // Half of the value is incompressible, and half is highly compressible.
             let length = random.below(VALUE_BYTES_MAX);
             let noise = (0..length / 2).map(|_| random.below(256) as u8);
             let mut value: Vec<u8> = noise.collect();
@@ -83,14 +83,14 @@ fn action(random: &mut Random) -> Action {
     }
 }
 
-/// The key and value that the unlogged batch with this number writes.
+/// Returns the key and value that unlogged batch `number` writes.
 fn made_by(seed: u64, number: u64) -> (Vec<u8>, Vec<u8>) {
     let mut random = Random::nth(seed ^ 0x6d61_6465, number);
     let key = format!("{MADE_KEY}{:03}", random.below(KEYS));
     (key.into_bytes(), number.to_be_bytes().to_vec())
 }
 
-/// The same, for an engine.
+/// Builds unlogged batch `number`.
 pub(crate) fn unlogged(seed: u64, number: u64) -> WriteBatch {
     let (key, value) = made_by(seed, number);
     let mut batch = WriteBatch::new();
@@ -100,9 +100,11 @@ pub(crate) fn unlogged(seed: u64, number: u64) -> WriteBatch {
     batch.unlogged()
 }
 
-/// The engine's word that no crash takes back.
+/// Returns the number of unlogged batches that the engine reports as durable.
 pub(crate) fn flushed(engine: &dyn Engine) -> u64 {
-    let stored = engine.flushed(MADE).expect("it can be read");
+    let stored = engine
+        .flushed(MADE)
+        .expect("failed to read the flushed value");
     stored.map_or(0, |bytes| number(&bytes))
 }
 
@@ -110,7 +112,7 @@ fn number(bytes: &[u8]) -> u64 {
     u64::from_be_bytes(bytes.try_into().expect("a number"))
 }
 
-/// The batch with this number, for an engine. It relies on so many unlogged ones.
+/// Builds logged batch `number`, which relies on `relied` unlogged batches.
 pub(crate) fn batch(seed: u64, number: u64, relied: u64) -> WriteBatch {
     let mut batch = WriteBatch::new();
     batch.put(Space::Log, RELIED, relied.to_be_bytes().to_vec());
@@ -124,7 +126,7 @@ pub(crate) fn batch(seed: u64, number: u64, relied: u64) -> WriteBatch {
     batch
 }
 
-/// The contents of an engine.
+/// Returns the contents of an engine.
 pub(crate) fn contents(reader: &(impl Reader + ?Sized)) -> Result<Contents, caucus_engine::Error> {
     let mut found = Contents::new();
     for space in Space::ALL {
@@ -136,12 +138,12 @@ pub(crate) fn contents(reader: &(impl Reader + ?Sized)) -> Result<Contents, cauc
     Ok(found)
 }
 
-/// The number of batches in a space, by its own word.
+/// Returns the batch count stored in a space.
 pub(crate) fn count(contents: &Contents, space: Space) -> u64 {
     stored(contents, space, COUNT)
 }
 
-/// A number that is stored; zero if it isn't there.
+/// Returns a stored number, or zero if the key is missing.
 pub(crate) fn stored(contents: &Contents, space: Space, key: &[u8]) -> u64 {
     let stored = contents.get(&(space, key.to_vec()));
     stored.map_or(0, |bytes| number(bytes))
@@ -176,7 +178,7 @@ impl Model {
         self.count += 1;
     }
 
-    /// Goes on to what was found after a death; else what is wrong with it.
+    /// Advances the model to the state recovered after a crash, or describes the violation.
     pub(crate) fn go_on(&mut self, told: Told, found: &Contents) -> Result<(), String> {
         let [log, state] = Space::ALL.map(|space| count(found, space));
         if log != state {
@@ -184,11 +186,13 @@ impl Model {
         }
         let least = told.synced.max(self.count);
         if log < least {
-            return Err(format!("{least} batches were synced, {log} are there"));
+            return Err(format!(
+                "{least} batches were synced, but {log} were recovered"
+            ));
         }
         if log > told.written.max(self.count) {
             return Err(format!(
-                "{} batches were written, {log} are there",
+                "{} batches were written, but {log} were recovered",
                 told.written
             ));
         }
@@ -199,25 +203,25 @@ impl Model {
         match self.contents == *found {
             true => Ok(()),
             false => Err(format!(
-                "not what the first {log} batches leave: {}",
+                "the contents differ from the first {log} batches: {}",
                 self.unlike(found)
             )),
         }
     }
 
-    /// The same for what isn't logged.
+    /// Advances the model's unlogged batches to the recovered state, or describes the violation.
     fn go_on_made(&mut self, told: Told, found: &Contents) -> Result<(), String> {
         let made = stored(found, Space::State, MADE);
         let relied = stored(found, Space::Log, RELIED);
         let least = told.flushed.max(self.made).max(relied);
         if made < least {
             return Err(format!(
-                "{least} unlogged batches were flushed, {made} are there"
+                "{least} unlogged batches were flushed, but {made} were recovered"
             ));
         }
         if made > self.count {
             return Err(format!(
-                "{made} unlogged batches are there, and {} logged ones",
+                "{made} unlogged batches were recovered, but only {} logged ones",
                 self.count
             ));
         }

@@ -1,4 +1,5 @@
-//! RocksDB loses power: a process of its own writes, dies, and its files are cut to what it had synced.
+//! Simulated power loss for RocksDB: a child process writes and is killed, and its files are then cut back to the
+//! synced data.
 
 use crate::life::{Coverage, Plan, Subject, Then};
 use crate::model::{self, Contents, Model, Told};
@@ -15,7 +16,7 @@ use std::process::{Command, Stdio};
 use std::sync::{Arc, mpsc};
 use tempfile::TempDir;
 
-/// Variables of the process that dies.
+/// The environment variables of the child process.
 const DIR: &str = "LIFE_DIR";
 const TOLD: &str = "LIFE_TOLD";
 const SEED: &str = "LIFE_SEED";
@@ -24,15 +25,15 @@ const COUNT: &str = "LIFE_COUNT";
 
 pub(crate) struct Rocks {
     power: Power,
-    /// Planted: syncs of files with this ending are left out.
+    /// Planted bug: syncs of files with this suffix are skipped.
     lie: Option<&'static str>,
-    /// The loss of power; none: any of what databases must bear.
+    /// The power loss model. `None` picks any model that a database must tolerate.
     loss: Option<Loss>,
     life: u64,
     directory: TempDir,
 }
 
-/// Small, so that a few hundred batches flush and compact.
+/// Returns small sizes, so that a few hundred batches cause flushes and compactions.
 fn options() -> Options {
     Options {
         write_buffer_bytes: 64 << 10,
@@ -73,9 +74,10 @@ impl Rocks {
 impl Subject for Rocks {
     fn run(&mut self, model: &Model, plan: &Plan, coverage: &mut Coverage) -> Told {
         let told = self.path("told");
-        // Empty, also if it dies before it says anything.
-        File::create(&told).expect("the test's directory can be written");
-        let mut command = Command::new(std::env::current_exe().expect("a test knows where it is"));
+        // The file must exist even if the child crashes before it reports anything.
+        File::create(&told).expect("failed to create the progress file");
+        let mut command =
+            Command::new(std::env::current_exe().expect("failed to find the test executable"));
         command.args([
             "--exact",
             "rocks::a_process_that_dies",
@@ -94,19 +96,22 @@ impl Subject for Rocks {
         if let Some(lie) = self.lie {
             command.env(variable::LIE, lie);
         }
-        let ended = command.stdout(Stdio::null()).output().expect("it starts");
+        let ended = command
+            .stdout(Stdio::null())
+            .output()
+            .expect("failed to start the child process");
         let said = String::from_utf8_lossy(&ended.stderr);
         assert_eq!(ended.status.signal(), Some(9), "{}: {said}", ended.status);
         let mut random = Random::nth(model.seed ^ 0x6375_7473, self.life);
         let loss = self.loss.unwrap_or_else(|| Loss::one(&mut random));
         let lost = self.power.cut(&self.path("data"), loss, &mut random);
-        let lost = lost.expect("the files can be cut");
+        let lost = lost.expect("failed to apply the power loss");
         coverage.names_lost += u64::from(lost.names > 0);
         self.life += 1;
         read_told(&told, model.count)
     }
 
-    /// Of a copy: a look that mends something must not help the next life.
+    /// Opens a copy, so that repairs made by the open do not help the next run.
     fn contents(&mut self) -> Result<Contents, String> {
         let copy = self.path("copy");
         copy_directory(&self.path("data"), &copy);
@@ -114,19 +119,22 @@ impl Subject for Rocks {
             RocksEngine::open(&copy, options()).map_err(|error| format!("open: {error}"))?;
         let found = model::contents(&engine).map_err(|error| format!("read: {error}"));
         drop(engine);
-        fs::remove_dir_all(&copy).expect("it is ours");
+        fs::remove_dir_all(&copy).expect("failed to remove the copy");
         found
     }
 }
 
-/// Lines `written N` before a batch is written, `synced N` and `flushed N`.
+/// Parses the progress file, with the lines `written N` (before each batch), `synced N` and `flushed N`.
 fn read_told(path: &Path, before: u64) -> Told {
     let mut told = Told {
         written: before,
         ..Told::default()
     };
-    for line in fs::read_to_string(path).expect("it was made").lines() {
-        let (what, number) = line.split_once(' ').expect("two words");
+    for line in fs::read_to_string(path)
+        .expect("failed to read the progress file")
+        .lines()
+    {
+        let (what, number) = line.split_once(' ').expect("the line has two fields");
         let number: u64 = number.parse().expect("a number");
         match what {
             "written" => told.written = number,
@@ -150,23 +158,24 @@ pub(crate) fn copy_directory(from: &Path, to: &Path) {
 }
 
 fn number(name: &str) -> u64 {
-    let text = std::env::var(name).expect("its parent says so");
+    let text = std::env::var(name).expect("the parent sets the variable");
     text.parse().expect("a number")
 }
 
-/// Each word must be told before the process can die of the next call, so it goes straight to the system.
+/// Appends a progress line without buffering, because the next system call may kill the process.
 fn tell(mut file: &File, what: &str, number: u64) {
     let line = format!("{what} {number}\n");
-    file.write_all(line.as_bytes()).expect("the parent's file");
+    file.write_all(line.as_bytes())
+        .expect("failed to write the progress file");
 }
 
 #[test]
-#[ignore = "the others start it, and it dies"]
+#[ignore = "child process of the crash recovery tests"]
 fn a_process_that_dies() {
-    let path = std::env::var(TOLD).expect("its parent says so");
+    let path = std::env::var(TOLD).expect("the parent sets the variable");
     let told = OpenOptions::new().append(true).open(path);
-    let told = Arc::new(told.expect("its parent made it"));
-    let directory = std::env::var(DIR).expect("its parent says so");
+    let told = Arc::new(told.expect("the parent creates the progress file"));
+    let directory = std::env::var(DIR).expect("the parent sets the variable");
     let engine = RocksEngine::open(directory, options()).expect("open");
     // Every second seed stores the larger values in blob files.
     if number(SEED) % 2 == 1 {
@@ -177,7 +186,7 @@ fn a_process_that_dies() {
     assert_eq!(
         model::count(&found, Space::Log),
         begun,
-        "another one found so many"
+        "the child must recover as many batches as the parent did"
     );
     let (seed, plan) = (number(SEED), Plan::new(number(SEED), number(LIFE)));
     let write = |batch| engine.write(batch).expect("write");
@@ -207,5 +216,5 @@ fn a_process_that_dies() {
             Then::Nothing | Then::Sync => {}
         }
     }
-    kill_process(getpid(), Signal::KILL).expect("it may die");
+    kill_process(getpid(), Signal::KILL).expect("failed to kill the process");
 }

@@ -17,7 +17,7 @@ use tokio::sync::{Notify, oneshot};
 use super::Host;
 use crate::Group;
 
-/// Announcements, one a second, after which a replica counts as having no owner that restarts it.
+/// The number of restart announcements, one per second, after which no owner is assumed to restart the replica.
 const ANNOUNCEMENTS_MAX: u32 = 60;
 
 #[derive(Default)]
@@ -47,11 +47,11 @@ impl Host {
             let Some(stopped) = self.group(group, replica) else {
                 return false;
             };
-            // An error here is the one that stopped it.
+            // Any error here is the one that stopped the replica.
             let _ = stopped.raft().shutdown().await;
             stopped.log.give_up().await;
             stopped.log.wake_waiters();
-            // A log that is opened takes everything in the engine for durable.
+            // Opening a log assumes that everything in the engine is durable.
             let (sender, synced) = oneshot::channel();
             self.engine.sync(Box::new(move |result| {
                 let _ = sender.send(result);
@@ -88,7 +88,7 @@ impl Host {
         reasons?.into_iter().next()
     }
 
-    /// Runs once a second.
+    /// Notifies the owner of restartable replicas. Runs once per second.
     pub(super) fn announce_restarts(&self) {
         if self.restartable().is_empty() {
             self.recovery.unanswered.store(0, Ordering::Relaxed);

@@ -1,10 +1,10 @@
-//! The synced mark: a file that remembers how far each replica's log was known to be durable, so
-//! that a node notices at start that its log lost a tail (a disk that lied about fsync, a restored
-//! image, a damaged write-ahead log cut by recovery).
+//! The synced mark: a file that records how far each replica's log is known to be durable. It lets a node detect at
+//! startup that a log has lost its tail, for example through a disk that ignores fsync, a restored image, or a corrupt
+//! WAL truncated by recovery.
 //!
-//! A mark is a lower bound: it lags behind what is durable, which only makes the check weaker. It must
-//! never be above the truth, so it is rewritten before a truncation is acknowledged. A log whose last
-//! entry has a higher term than the mark's lost nothing: it was overwritten by a new leader.
+//! A mark is a lower bound. It may lag behind the durable position, which only weakens the check. It must never exceed
+//! that position, so it is rewritten before a truncation is acknowledged. A log whose last entry has a higher term than
+//! the mark has lost nothing, because a new leader overwrote it.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -16,7 +16,7 @@ use prost::Message;
 
 use crate::wire;
 
-/// The durable part of one replica's log.
+/// The durable position of one replica's log.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Mark {
     #[prost(uint32, tag = "1")]
@@ -29,7 +29,7 @@ pub(crate) struct Mark {
     pub(crate) last: Option<wire::LogId>,
     #[prost(message, optional, tag = "5")]
     pub(crate) purged: Option<wire::LogId>,
-    /// Up to here all is committed: a start applies it again at once, instead of waiting for a leader.
+    /// The known commit index. At startup, entries up to it are reapplied immediately, without waiting for a leader.
     #[prost(uint64, tag = "6")]
     pub(crate) committed: u64,
 }
@@ -41,8 +41,7 @@ struct MarkFile {
 }
 
 impl Mark {
-    /// The part that is missing in a log that has this vote, last entry and purge position; `None` if
-    /// nothing.
+    /// Describes what a log with this vote and last entry has lost, or returns `None` if it has lost nothing.
     pub(crate) fn missing(
         &self,
         vote: Option<wire::Vote>,
@@ -51,7 +50,7 @@ impl Mark {
         let rank = |vote: Option<wire::Vote>| vote.map_or(0, |vote| vote.term);
         if rank(vote) < rank(self.vote) {
             return Some(format!(
-                "its vote was synced in term {} and is now of term {}",
+                "its vote was synced in term {} but is now in term {}",
                 rank(self.vote),
                 rank(vote)
             ));
@@ -60,11 +59,11 @@ impl Mark {
         match last {
             Some(last) if last.term > marked.term || last.index >= marked.index => None,
             Some(last) => Some(format!(
-                "its log was synced up to {}, now it ends at {}",
+                "its log was synced up to {} but now ends at {}",
                 marked.index, last.index
             )),
             None => Some(format!(
-                "its log was synced up to {}, now it is empty",
+                "its log was synced up to {} but is now empty",
                 marked.index
             )),
         }
@@ -85,7 +84,7 @@ struct State {
 }
 
 impl Marks {
-    /// Reads the file, if there is one. `None`: nothing is kept (memory engine).
+    /// Reads the file if it exists. With no path, the marks are not persisted (memory engine).
     pub(crate) fn open(path: Option<PathBuf>) -> io::Result<Marks> {
         let mut state = State::default();
         if let Some(path) = &path {
@@ -100,24 +99,24 @@ impl Marks {
     }
 
     pub(crate) fn get(&self, group: u32, replica: u64) -> Option<Mark> {
-        let state = self.state.lock().expect("no panic under this lock");
+        let state = self.state.lock().expect("the mutex is not poisoned");
         state.marks.get(&(group, replica)).copied()
     }
 
-    /// Notes what is durable now; written with the next [`Marks::flush`].
+    /// Records a replica's durable position. The next [`Marks::flush`] persists it.
     pub(crate) fn note(&self, mark: Mark) {
-        let mut state = self.state.lock().expect("no panic under this lock");
+        let mut state = self.state.lock().expect("the mutex is not poisoned");
         let old = state.marks.insert((mark.group, mark.replica), mark);
         state.dirty |= old != Some(mark);
     }
 
-    /// Forgets a replica.
+    /// Removes a replica's mark.
     pub(crate) fn forget(&self, group: u32, replica: u64) {
-        let mut state = self.state.lock().expect("no panic under this lock");
+        let mut state = self.state.lock().expect("the mutex is not poisoned");
         state.dirty |= state.marks.remove(&(group, replica)).is_some();
     }
 
-    /// Makes the file say what was noted.
+    /// Persists the recorded marks.
     pub(crate) async fn flush(self: Arc<Self>) -> io::Result<()> {
         if self.path.is_none() {
             return Ok(());
@@ -126,10 +125,10 @@ impl Marks {
         written.await.map_err(io::Error::other)?
     }
 
-    /// Blocks on the disk.
+    /// Writes the file if the marks have changed. Blocks on disk I/O.
     pub(crate) fn write(&self) -> io::Result<()> {
-        // The lock is held over the writing, or an older file could replace a newer one.
-        let mut state = self.state.lock().expect("no panic under this lock");
+        // The lock is held during the write, so that an older file cannot replace a newer one.
+        let mut state = self.state.lock().expect("the mutex is not poisoned");
         let Some(path) = self.path.as_deref().filter(|_| state.dirty) else {
             return Ok(());
         };
@@ -148,7 +147,7 @@ fn read(path: &Path) -> io::Result<Vec<Mark>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error),
     };
-    let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the synced mark is damaged");
+    let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the synced mark is corrupt");
     let (crc, body) = bytes.split_first_chunk::<4>().ok_or_else(damaged)?;
     if u32::from_le_bytes(*crc) != crc32c::crc32c(body) {
         return Err(damaged());
@@ -188,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_tail_is_noticed() {
+    fn lost_log_tail_is_detected() {
         let mark = Mark {
             group: 1,
             replica: 2,
@@ -211,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_survive_and_damage_is_noticed() {
+    fn marks_persist_and_corruption_is_detected() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("SYNCED");
         let marks = Marks::open(Some(path.clone())).unwrap();
@@ -238,7 +237,7 @@ mod tests {
             let mut flipped = whole.clone();
             flipped[at] ^= 1;
             assert!(is_damaged(&flipped), "flipped at {at}");
-            assert!(is_damaged(&whole[..at]), "cut at {at}");
+            assert!(is_damaged(&whole[..at]), "truncated at {at}");
         }
         assert!(is_damaged(&vec![0; whole.len()]), "zeroed");
     }

@@ -1,14 +1,13 @@
-//! Raft logs of all groups of a node in one engine.
+//! The Raft logs of all groups of a node, stored in one engine.
 //!
 //! ```text
-//!  RaftCore (one a group) ──append──▶ Log: tail cache ──op──▶ Writer (one a node) ─▶ engine.write
+//!  RaftCore (per group) ────append──▶ Log: tail cache ──op──▶ Writer (per node) ───▶ engine.write
 //!        ▲                                   │ readable at once                  ─▶ engine.sync
 //!        └────────── IOFlushed, after the sync that covers it ◀───────────────────────┘
 //! ```
 //!
-//! Invariants: what a log reader sees of entries that are not yet written comes from the tail
-//! cache; votes and appends reach the engine in the order in which openraft asked for them; a
-//! callback runs only after a sync that began after its write.
+//! Invariants: readers get unwritten entries from the tail cache; votes and appends reach the engine in the order in
+//! which openraft issued them; and a callback runs only after a sync that began after its write.
 
 mod mark;
 mod needed;

@@ -23,7 +23,7 @@ struct Transfer {
     sent_bytes: AtomicU64,
 }
 
-/// Retains the entries after a snapshot, until a while after it is dropped.
+/// A guard that retains the entries after a snapshot, until a grace period after it is dropped.
 pub(crate) struct Sending {
     needed: Arc<Needed>,
     transfer: Arc<Transfer>,
@@ -34,7 +34,7 @@ pub(crate) struct Sending {
 
 impl Needed {
     fn lock(&self) -> MutexGuard<'_, Vec<Arc<Transfer>>> {
-        self.0.lock().expect("no panic under this lock")
+        self.0.lock().expect("the mutex is not poisoned")
     }
 
     /// Registers a snapshot whose last entry has this index.
@@ -92,7 +92,7 @@ mod tests {
     use tokio::time::sleep;
 
     #[tokio::test(start_paused = true)]
-    async fn a_long_transfer_retains_entries_for_as_long_again() {
+    async fn completed_transfer_retains_entries_for_its_own_duration() {
         let needed = Arc::<Needed>::default();
         let (failed, sending) = (needed.behind(5), needed.behind(7));
         sleep(Duration::from_secs(100)).await;

@@ -1,4 +1,4 @@
-//! Reading a log: from its tail cache, else from the engine; and opening it.
+//! Opens a log, and reads entries from the tail cache or the engine.
 
 use std::fmt::Debug;
 use std::io;
@@ -17,17 +17,17 @@ use super::{Log, LogHandle, LogPlace};
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use crate::wire;
 
-/// A reason not to open a log.
+/// A failure to open a log.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OpenError {
     #[error(transparent)]
     Engine(#[from] caucus_engine::Error),
-    /// It isn't the log that it was.
+    /// The log is corrupt or has lost data.
     #[error("{0}")]
     InDoubt(String),
 }
 
-/// Reads all of a log once: every record must be whole and follow the one before.
+/// Scans the whole log once, and verifies that every record is intact and follows its predecessor.
 pub(super) fn load(place: &LogPlace, engine: &dyn Engine) -> Result<Inner, OpenError> {
     let vote = match engine.get(Space::Log, &keys::log_meta(place.storage, META_VOTE))? {
         Some(bytes) => Some(wire::Vote::decode(bytes).map_err(damaged("its vote"))?),
@@ -61,7 +61,7 @@ pub(super) fn load(place: &LogPlace, engine: &dyn Engine) -> Result<Inner, OpenE
             .map_or(Some(index), |last| last.index.checked_add(1));
         if Some(index) != expected || !record.follows(inner.last_chain) {
             return Err(OpenError::InDoubt(format!(
-                "the log record at {index} does not follow the one before"
+                "the log record at {index} does not follow the previous record"
             )));
         }
         inner.last = Some(entry.log_id.into());
@@ -70,7 +70,7 @@ pub(super) fn load(place: &LogPlace, engine: &dyn Engine) -> Result<Inner, OpenE
         inner.tail.push(entry, record.chain, bytes);
         inner.tail.shrink(index);
     }
-    // What recovery found is on disk: it was read from there.
+    // Recovered data was read from disk, so it is durable.
     inner.durable = Durable {
         vote,
         last: inner.last,
@@ -84,13 +84,13 @@ fn damaged<E: std::fmt::Display>(what: &'static str) -> impl Fn(E) -> OpenError 
 
 fn decode(place: &LogPlace, key: &[u8], frame: &Bytes) -> Result<(Record, Entry), OpenError> {
     let index = keys::parse_entry(place.storage, key)
-        .ok_or_else(|| OpenError::InDoubt("a foreign key stands in the log".to_owned()))?;
+        .ok_or_else(|| OpenError::InDoubt("the log contains an invalid key".to_owned()))?;
     let record = decode_record(frame).map_err(damaged("a log record"))?;
     let entry =
         wire::Entry::decode(record.payload.clone()).map_err(damaged("a log record's content"))?;
     if entry.log_id.index != index {
         return Err(OpenError::InDoubt(format!(
-            "the log record at {index} says that it is {}",
+            "the log record at {index} contains entry {}",
             entry.log_id.index
         )));
     }
@@ -98,7 +98,7 @@ fn decode(place: &LogPlace, key: &[u8], frame: &Bytes) -> Result<(Record, Entry)
 }
 
 impl Log {
-    /// The hash chain up to and with the entry at `index`.
+    /// Returns the hash chain value up to and including the entry at `index`.
     pub(super) fn chain_at(&self, index: u64) -> io::Result<u64> {
         {
             let inner = self.lock();
@@ -119,20 +119,20 @@ impl Log {
         Ok(record.chain)
     }
 
-    /// Whether the log still has all that comes after what a state has applied. Else nobody here knows what the entries
-    /// between did, and openraft would pass over them.
+    /// Checks that the log still has all entries after the applied one. Otherwise the effects of the purged entries are
+    /// lost, and openraft would skip them.
     pub(crate) fn check_reaches(&self, applied: Option<wire::LogId>) -> Result<(), OpenError> {
         let next = |last: Option<wire::LogId>| last.map_or(0, |last| last.index + 1);
         let (from, applied) = (next(self.lock().purged), next(applied));
         match applied >= from || planted::is(planted::PURGED_BEFORE_FLUSHED) {
             true => Ok(()),
             false => Err(OpenError::InDoubt(format!(
-                "its log begins at {from}, and its state has only what came before {applied}"
+                "its log begins at {from}, but its state includes only the entries before {applied}"
             ))),
         }
     }
 
-    /// The last entry that is known to be committed, if the log still has it.
+    /// Returns the last entry known to be committed, if the log still has it.
     pub(super) fn committed(&self) -> io::Result<Option<LogId>> {
         let last = self.committed;
         let entries = self.read(last, last + 1, 0)?;
@@ -142,7 +142,7 @@ impl Log {
             .map(|entry| entry.log_id))
     }
 
-    /// Whether there is an entry with an index in `range`.
+    /// Returns whether the log has an entry with an index in `range`.
     pub(super) fn holds(&self, range: Range<u64>) -> io::Result<bool> {
         let cached = self.lock().tail.first();
         if cached.is_some_and(|first| range.contains(&first)) {
@@ -156,10 +156,10 @@ impl Log {
         Ok(first.map_err(io::Error::other)?.is_some())
     }
 
-    /// Entries of `start..end` in order, as many as fit into `bytes`, the first in any case.
+    /// Returns the entries of `start..end` in order, up to `bytes` in total but at least one.
     fn read(&self, start: u64, end: u64, mut bytes: usize) -> io::Result<Vec<Entry>> {
         let mut out: Vec<Entry> = Vec::new();
-        // Before the purge position there is nothing, neither in the engine nor in the cache.
+        // Purged entries are neither in the engine nor in the cache.
         let purged = self.lock().purged.map_or(0, |purged| purged.index + 1);
         let mut next = start.max(purged);
         while next < end {
@@ -172,8 +172,8 @@ impl Log {
                 }
                 first
             };
-            // What is not in the cache is written: the cache lets go of nothing else. It may let go
-            // of more while the engine is read, so look again afterwards.
+            // The cache evicts only written entries, so uncached ones are in the engine. It may evict more during the
+            // scan, so the loop checks it again.
             let range = keys::entry_range(self.place.storage, next..end.min(cached_from));
             let mut scan = self
                 .engine
@@ -193,7 +193,7 @@ impl Log {
                 if cached_from >= end {
                     return Ok(out);
                 }
-                // The log begins with the cache.
+                // The log begins at the first cached entry.
                 next = cached_from;
             }
         }

@@ -1,4 +1,4 @@
-//! The log of one replica, as openraft wants it.
+//! The log of one replica, which implements openraft's storage trait.
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,24 +20,24 @@ use crate::stop::Stop;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use crate::wire;
 
-/// `record` of [`keys::log_meta`]: the vote.
+/// The [`keys::log_meta`] record of the vote.
 pub(super) const META_VOTE: u8 = 1;
-/// `record` of [`keys::log_meta`]: how far the log is purged, and the chain up to there.
+/// The [`keys::log_meta`] record of the purge position and its hash chain value.
 pub(super) const META_PURGED: u8 = 2;
-/// Log bytes between two notes of the index, at most, for a purge by bytes.
+/// The maximum number of log bytes between two milestones, which map sizes to indexes for purging.
 pub(crate) const MILESTONE_BYTES_MAX: u64 = 64 << 10;
 
-/// The place of a replica's log.
+/// The identity, storage id and limits of a replica's log.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LogPlace {
     pub(crate) group: u32,
     pub(crate) replica: u64,
     pub(crate) storage: keys::StorageId,
-    /// Bytes of recent entries kept in memory.
+    /// The size of the tail cache.
     pub(crate) tail_bytes_max: usize,
-    /// Bytes of entries in one read.
+    /// The maximum size of the entries in one read.
     pub(crate) read_bytes_max: usize,
-    /// Log bytes between two notes of the index: a purge by bytes is as exact as this.
+    /// The number of log bytes between two milestones, which is the granularity of a purge by size.
     pub(crate) milestone_bytes: u64,
 }
 
@@ -48,20 +48,19 @@ pub(crate) struct Log {
     pub(super) inner: Mutex<Inner>,
     writer: Writer,
     marks: Arc<Marks>,
-    /// All before this index is in the engine; nothing from it on is applied.
+    /// All entries before this index are in the engine, and no entry from this index on is applied.
     written: watch::Sender<u64>,
-    /// The last index, in the engine or not.
+    /// The last appended index, written or not.
     pub(crate) appended: watch::Sender<u64>,
-    /// From where on entries are kept for others.
+    /// The entries retained for snapshot transfers.
     pub(crate) needed: Arc<Needed>,
     /// The last index whose changes are in the state.
     applied: AtomicU64,
-    /// The last entry that was committed when the log was last open, as far as is known.
+    /// The last index known to be committed when the log was previously open.
     pub(super) committed: u64,
-    /// The engine's reason to refuse a write. What follows that write must not be written either:
-    /// it would leave a hole.
+    /// The error of a failed write. No later write is allowed, because it would leave a gap.
     broken: OnceLock<caucus_engine::Error>,
-    /// Whether the replica is being wiped, or has been. Held while its state is written.
+    /// Whether the replica is being wiped or has been wiped. State writes hold the read lock.
     wiped: RwLock<bool>,
     /// Whether the replica has stopped, and why.
     pub(crate) stop: Stop,
@@ -70,7 +69,7 @@ pub(crate) struct Log {
 #[derive(Debug)]
 pub(super) struct Inner {
     pub(super) vote: Option<wire::Vote>,
-    /// The vote that may have left this node, or will once it is durable: at or above `vote`.
+    /// The vote that may have been sent, or will be once it is durable. It is at or above `vote`.
     pub(super) promised: Option<wire::Vote>,
     pub(super) purged: Option<wire::LogId>,
     pub(super) purged_chain: u64,
@@ -83,17 +82,17 @@ pub(super) struct Inner {
     pub(super) bytes: Bytecount,
 }
 
-/// The part that is known to be durable.
+/// The vote and last entry that are known to be durable.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Durable {
     pub(super) vote: Option<wire::Vote>,
     pub(super) last: Option<wire::LogId>,
 }
 
-/// The bytes of log before some indexes, roughly.
+/// The approximate cumulative log size at sampled indexes (milestones).
 #[derive(Debug)]
 pub(super) struct Bytecount {
-    /// Bytes between two milestones.
+    /// The number of bytes between two milestones.
     spacing: u64,
     total: u64,
     milestones: VecDeque<(u64, u64)>,
@@ -134,7 +133,7 @@ impl Bytecount {
             .map_or(0, |first| self.total - first.1)
     }
 
-    /// The index before which no more than `kept` bytes of log follow.
+    /// Returns the highest milestone index that is followed by at least `kept` bytes of log.
     fn before(&self, kept: u64) -> Option<u64> {
         let mut cut = None;
         for (index, bytes) in &self.milestones {
@@ -147,7 +146,7 @@ impl Bytecount {
 }
 
 impl Log {
-    /// Opens the log of a replica, checking it against its own chain and the synced mark.
+    /// Opens the log of a replica, and verifies it against its hash chain and the synced mark.
     pub(crate) fn open(
         place: LogPlace,
         engine: Arc<dyn Engine>,
@@ -182,11 +181,11 @@ impl Log {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().expect("no panic under this lock")
+        self.inner.lock().expect("the mutex is not poisoned")
     }
 
-    /// Whether this replica has promised its vote to nobody but `leader` since `term` began, and to
-    /// nobody in a later term. See `net::read_index`.
+    /// Returns whether this replica has promised its vote neither to a replica other than `leader` in `term`, nor to
+    /// any replica in a later term. See `net::read_index`.
     pub(crate) fn supports_leader(&self, term: u64, leader: u64) -> bool {
         let inner = self.lock();
         inner
@@ -199,23 +198,23 @@ impl Log {
         self.lock().promised.map(|vote| vote.term)
     }
 
-    /// Whether this replica last voted for itself: it may lead.
+    /// Returns whether this replica last voted for itself, and so may be the leader.
     pub(crate) fn votes_for_itself(&self) -> bool {
         let promised = self.lock().promised;
         promised.is_some_and(|vote| vote.replica == self.place.replica)
     }
 
-    /// Whether there never was an entry but the first, which names the group's members. See `net::blank`.
+    /// Returns whether the log has never had an entry other than the initial membership. See `net::blank`.
     pub(crate) fn is_blank(&self) -> bool {
         self.lock().last.is_none_or(|last| last.index == 0)
     }
 
-    /// The state has what was changed up to an index.
+    /// Records that the state includes all changes up to `index`.
     pub(crate) fn set_applied(&self, index: u64) {
         self.applied.store(index, Ordering::Relaxed);
     }
 
-    /// The last index whose changes readers see.
+    /// Returns the last index whose changes are visible to readers.
     pub(crate) fn applied(&self) -> u64 {
         self.applied.load(Ordering::Relaxed)
     }
@@ -225,19 +224,19 @@ impl Log {
         *self.written.borrow() > index
     }
 
-    /// Waits until it is.
+    /// Waits until the entry at `index` is in the engine.
     pub(crate) async fn wait_written(&self, index: u64) -> io::Result<()> {
         let mut written = self.written.subscribe();
         let seen = written.wait_for(|written| *written > index).await;
         seen.map(|_| ()).map_err(|_| stopped())
     }
 
-    /// The last entry, written or not.
+    /// Returns the last entry, written or not.
     pub(crate) fn last(&self) -> Option<wire::LogId> {
         self.lock().last
     }
 
-    /// For a suite that applies entries which were never in a log.
+    /// Marks all entries as written, for a test suite that applies entries without appending them.
     #[cfg(test)]
     pub(crate) fn pretend_written(&self) {
         self.written.send_replace(u64::MAX);
@@ -252,8 +251,8 @@ impl Log {
         self.lock().tail.shrink(index);
     }
 
-    /// `truncations`: how often the log had been truncated when the entry was appended. An entry
-    /// that is durable but truncated meanwhile says nothing about the log as it is now.
+    /// Records that `last` is durable. `truncations` is the truncation count at the time of the append: an entry that
+    /// has since been truncated says nothing about the current log.
     pub(super) fn set_durable(&self, last: wire::LogId, truncations: u64) {
         let mut inner = self.lock();
         if inner.truncations == truncations {
@@ -265,20 +264,21 @@ impl Log {
         self.broken.get()
     }
 
-    /// Writes to the replica's state, unless the replica is gone: openraft's worker may outlive openraft.
+    /// Runs a state write unless the replica is wiped. openraft's state machine worker may outlive its core.
     pub(crate) fn unless_wiped(
         &self,
         write: impl FnOnce() -> Result<(), caucus_engine::Error>,
     ) -> Result<(), caucus_engine::Error> {
-        match *self.wiped.read().expect("no panic under this lock") {
+        match *self.wiped.read().expect("the lock is not poisoned") {
             true => Err(caucus_engine::Error::Closed),
             false => write(),
         }
     }
 
-    /// Returns when nothing more is written to the log or the state. To be called when openraft has stopped.
+    /// Blocks all further writes to the log and the state, and waits for queued ones to finish. Call this after
+    /// openraft has stopped.
     pub(crate) async fn give_up(self: &Arc<Self>) {
-        *self.wiped.write().expect("no panic under this lock") = true;
+        *self.wiped.write().expect("the lock is not poisoned") = true;
         self.set_broken(&caucus_engine::Error::Closed);
         let (done, refused) = oneshot::channel();
         let last = Op::Written {
@@ -286,15 +286,15 @@ impl Log {
             batch: WriteBatch::new(),
             done,
         };
-        // The writer works in order: when it comes to this one, all before it is written or refused.
+        // The writer runs in order, so this is a barrier: all earlier operations are written or rejected first.
         if self.writer.push(last).await.is_ok() {
             let _ = refused.await;
         }
     }
 
-    /// Nothing more is written to this log: the next append ends the replica.
+    /// Rejects all further writes to this log. The next append stops the replica.
     pub(crate) fn set_broken(&self, error: &caucus_engine::Error) {
-        // The first error is the cause, the others follow from it.
+        // Keep the first error, because later ones follow from it.
         let _ = self.broken.set(error.clone());
         self.stop.note_storage(error);
     }
@@ -314,13 +314,13 @@ impl Log {
         self.lock().durable.vote = Some(vote);
     }
 
-    /// Bytes of entries since the last purge, and the index up to which a purge leaves about `kept`.
+    /// Returns the log size since the last purge, and the index up to which a purge leaves about `kept` bytes.
     pub(crate) fn purgeable(&self, kept: u64) -> (u64, Option<u64>) {
         let inner = self.lock();
         (inner.bytes.length(), inner.bytes.before(kept))
     }
 
-    /// Notes in the synced marks what is durable now.
+    /// Records the current durable position in the synced marks.
     pub(crate) fn mark(&self) {
         let inner = self.lock();
         self.marks.note(self.mark_of(&inner, inner.durable.last));
@@ -333,12 +333,12 @@ impl Log {
             vote: inner.durable.vote,
             last,
             purged: inner.purged,
-            // What others committed may be applied before it is durable here.
+            // An entry committed by other replicas may be applied before it is durable here.
             committed: last.map_or(0, |last| last.index.min(self.applied())),
         }
     }
 
-    /// Makes readable and encodes what openraft appends.
+    /// Encodes appended entries and adds them to the tail cache, which makes them readable.
     fn take_in(
         &self,
         entries: impl IntoIterator<Item = Entry>,
@@ -394,7 +394,7 @@ impl Log {
             }
             self.mark_of(&inner, inner.durable.last)
         };
-        // The mark goes down before the log does: see `mark`.
+        // The mark must be lowered before the log is truncated; see `mark`.
         self.marks.note(mark);
         self.marks.clone().flush().await?;
         let mut batch = WriteBatch::new();
@@ -417,9 +417,9 @@ impl Log {
         let known = last.is_some_and(|last| last.index > upto.index);
         let chain = match known {
             true if self.holds(0..upto.index + 1)? => self.chain_at(upto.index)?,
-            // The log begins later: its first entry follows what was before.
+            // The log begins after `upto`, so its first entry still follows the previous chain value.
             true => chain,
-            // Beyond the end of the log (after a snapshot) the chain starts anew.
+            // Beyond the end of the log (after a snapshot), the chain restarts.
             false => CHAIN_START,
         };
         {
@@ -488,7 +488,7 @@ impl RaftLogStorage<TypeConfig> for LogHandle {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let vote = wire::Vote::from(*vote);
-        // Before anything is done with it: see `supports_leader`.
+        // The promise must be recorded before the vote takes any effect; see `supports_leader`.
         self.0.lock().promised = Some(vote);
         planted::at(planted::VOTE_SAVING);
         let mut batch = WriteBatch::new();

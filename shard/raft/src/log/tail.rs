@@ -1,10 +1,10 @@
-//! The newest entries of a log, decoded, so that replication and apply need not read the disk.
+//! The tail cache: the newest entries of a log in decoded form, so that replication and apply need not read the disk.
 
 use std::collections::VecDeque;
 
 use crate::types::Entry;
 
-/// A consecutive run of entries that ends with the last of the log. Pure.
+/// A run of consecutive entries that ends with the last entry of the log. Performs no I/O.
 #[derive(Debug)]
 pub(crate) struct Tail {
     entries: VecDeque<Cached>,
@@ -42,7 +42,7 @@ impl Tail {
         });
     }
 
-    /// Lets go of old entries above the limit, but of none that isn't written yet.
+    /// Evicts the oldest entries while over the limit, but never an unwritten one.
     pub(crate) fn shrink(&mut self, written: u64) {
         while self.bytes > self.bytes_max
             && self.first().is_some_and(|first| first <= written)
@@ -52,7 +52,7 @@ impl Tail {
         }
     }
 
-    /// Forgets the entries after `index`.
+    /// Removes the entries after `index`.
     pub(crate) fn truncate_after(&mut self, index: Option<u64>) {
         while self
             .entries
@@ -64,7 +64,7 @@ impl Tail {
         }
     }
 
-    /// Forgets the entries up to and with `index`.
+    /// Removes the entries up to and including `index`.
     pub(crate) fn purge(&mut self, index: u64) {
         while self.first().is_some_and(|first| first <= index)
             && let Some(old) = self.entries.pop_front()
@@ -73,15 +73,15 @@ impl Tail {
         }
     }
 
-    /// The hash chain up to and with the entry at `index`, if that is cached.
+    /// Returns the hash chain value of the entry at `index`, if it is cached.
     pub(crate) fn chain(&self, index: u64) -> Option<u64> {
         let first = self.first()?;
         let at = usize::try_from(index.checked_sub(first)?).ok()?;
         self.entries.get(at).map(|cached| cached.chain)
     }
 
-    /// Adds the cached entries of `start..end` to `out`, until `bytes` are used up; `start` must not
-    /// lie before the cache.
+    /// Appends the cached entries of `start..end` to `out` until the `bytes` budget is spent. `start` must not precede
+    /// the cache.
     pub(crate) fn read(&self, start: u64, end: u64, bytes: &mut usize, out: &mut Vec<Entry>) {
         let Some(first) = self.first() else { return };
         let from = start.saturating_sub(first) as usize;
@@ -128,12 +128,16 @@ mod tests {
         assert_eq!(read(&tail, 5, 100, 10_000), [5, 6, 7, 8, 9]);
         assert_eq!(read(&tail, 6, 8, 10_000), [6, 7]);
         assert_eq!(read(&tail, 6, 9, 150), [6]);
-        assert_eq!(read(&tail, 6, 9, 0), [6], "the first goes in any case");
+        assert_eq!(
+            read(&tail, 6, 9, 0),
+            [6],
+            "the first entry is always returned"
+        );
         assert_eq!(read(&tail, 10, 12, 10_000), [0; 0]);
     }
 
     #[test]
-    fn entries_that_are_not_written_stay_in_the_tail() {
+    fn unwritten_entries_are_not_evicted() {
         let mut tail = tail(1..11, 300);
         tail.shrink(4);
         assert_eq!(tail.first(), Some(5));
@@ -142,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn truncate_and_purge_cut_the_ends() {
+    fn truncate_and_purge_remove_entries_from_the_ends() {
         let mut tail = tail(1..11, 3000);
         tail.truncate_after(Some(7));
         tail.purge(2);

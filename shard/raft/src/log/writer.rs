@@ -1,8 +1,8 @@
-//! The one log writer of a node: group commit over all of its groups.
+//! The node's single log writer, which implements group commit across all groups.
 //!
-//! Appends, votes, truncations and purges of all groups wait in one queue. The writer takes all that
-//! waits, makes one engine batch of it, writes it, asks for one sync and then runs the callbacks.
-//! While a sync runs the next batch gathers; so N groups cost one fsync, not N.
+//! Appends, votes, truncations and purges of all groups share one queue. The writer drains the queue into one engine
+//! batch, writes it, requests one sync, and then runs the callbacks. The next batch accumulates during the sync, so N
+//! groups cost one fsync instead of N.
 
 use std::io;
 use std::sync::Arc;
@@ -18,14 +18,14 @@ use crate::metrics;
 use crate::types::TypeConfig;
 use crate::wire;
 
-/// Operations that may wait for the writer.
+/// The capacity of the writer's queue.
 const QUEUE_OPS_MAX: usize = 8192;
-/// Operations of one batch.
+/// The maximum number of operations in one batch.
 const BATCH_OPS_MAX: usize = 1024;
 
-/// One request to the writer. The batch holds no more than the request's own keys.
+/// One request to the writer. Its batch contains only that request's keys.
 pub(crate) enum Op {
-    /// Entries: readable already, durable when `done` runs.
+    /// An append. The entries are already readable, and are durable when `done` runs.
     Append {
         log: Arc<Log>,
         batch: WriteBatch,
@@ -33,15 +33,14 @@ pub(crate) enum Op {
         truncations: u64,
         done: IOFlushed<TypeConfig>,
     },
-    /// A vote: answered when durable.
+    /// A vote, which completes when it is durable.
     Vote {
         log: Arc<Log>,
         batch: WriteBatch,
         vote: wire::Vote,
         done: oneshot::Sender<io::Result<()>>,
     },
-    /// A truncation or purge: answered when written. The write-ahead log orders it before all that
-    /// is written later.
+    /// A truncation or purge, which completes when it is written. The WAL orders it before all later writes.
     Written {
         log: Arc<Log>,
         batch: WriteBatch,
@@ -49,7 +48,7 @@ pub(crate) enum Op {
     },
 }
 
-/// The queue into the writer. Cheap to clone.
+/// A handle to the writer's queue. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Writer {
     queue: mpsc::Sender<Op>,
@@ -76,7 +75,7 @@ async fn run(engine: Arc<dyn Engine>, mut queue: mpsc::Receiver<Op>) {
     let meters = metrics::LogWriter::new();
     let mut ops = Vec::with_capacity(BATCH_OPS_MAX);
     while queue.recv_many(&mut ops, BATCH_OPS_MAX).await > 0 {
-        // Whoever is ready to run now may have something for this batch too.
+        // Yield so that other ready tasks can add to this batch.
         tokio::task::yield_now().await;
         while ops.len() < BATCH_OPS_MAX
             && let Ok(op) = queue.try_recv()
@@ -98,8 +97,8 @@ async fn run(engine: Arc<dyn Engine>, mut queue: mpsc::Receiver<Op>) {
             false => engine.write(batch.essential()),
         };
         if let Err(error) = wrote {
-            tracing::error!(%error, "the Raft log cannot be written");
-            // None of these logs may go on: what comes next would stand after a hole.
+            tracing::error!(%error, "failed to write the Raft log");
+            // None of these logs may continue, because later writes would follow a gap.
             ops.iter().for_each(|op| op.log().set_broken(&error));
             ops.drain(..).for_each(|op| op.fail(&error));
             continue;
@@ -111,7 +110,7 @@ async fn run(engine: Arc<dyn Engine>, mut queue: mpsc::Receiver<Op>) {
         planted::at(planted::LOG_WRITTEN);
         let (sender, synced) = oneshot::channel();
         engine.sync(Box::new(move |result| {
-            // The writer waits below; it is gone only if the whole process ends.
+            // The writer awaits the result below, and is gone only if the process is exiting.
             let _ = sender.send(result);
         }));
         let result = synced.await.unwrap_or(Err(caucus_engine::Error::Closed));
@@ -120,14 +119,14 @@ async fn run(engine: Arc<dyn Engine>, mut queue: mpsc::Receiver<Op>) {
         match result {
             Ok(()) => waiting.into_iter().for_each(Op::succeed),
             Err(error) => {
-                tracing::error!(%error, "the Raft log cannot be synced");
+                tracing::error!(%error, "failed to sync the Raft log");
                 waiting.into_iter().for_each(|op| op.fail(&error));
             }
         }
     }
 }
 
-/// Fails what belongs to a log that has lost a write.
+/// Fails the operations of logs that have lost a write.
 fn refuse_broken(ops: &mut Vec<Op>) {
     if ops.iter().all(|op| op.log().broken().is_none()) {
         return;
@@ -140,7 +139,7 @@ fn refuse_broken(ops: &mut Vec<Op>) {
     }
 }
 
-/// Answers those that need no sync; gives back the others.
+/// Completes the operations that need no sync, and returns the others.
 fn written(ops: impl Iterator<Item = Op>) -> Vec<Op> {
     let mut waiting = Vec::new();
     for op in ops {
@@ -155,7 +154,7 @@ fn written(ops: impl Iterator<Item = Op>) -> Vec<Op> {
             Op::Vote { .. } if planted::is(planted::VOTE_NOT_SYNCED) => op.answer_unsynced(),
             Op::Vote { .. } => waiting.push(op),
             Op::Written { done, .. } => {
-                // The asker may be gone with its group.
+                // The caller's group may have stopped.
                 let _ = done.send(Ok(()));
             }
         }
@@ -202,7 +201,7 @@ impl Op {
         }
     }
 
-    /// For planted bugs: as if it were durable, which the synced mark doesn't hear of.
+    /// Completes the operation as if it were durable, without updating the synced mark. Used by planted bugs.
     fn answer_unsynced(self) {
         match self {
             Op::Append { done, .. } => done.io_completed(Ok(())),

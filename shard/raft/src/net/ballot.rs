@@ -1,6 +1,6 @@
-//! Votes that other replicas ask for.
+//! Handling of vote requests from other replicas.
 //!
-//! Whether a leader is still there is decided here, by the lease of the settings; openraft's own is longer, see
+//! This module decides whether a leader is still alive, using the configured lease. openraft's own lease is longer; see
 //! [`crate::campaign`].
 
 use std::time::Duration;
@@ -23,7 +23,7 @@ impl ReplicaReceiver {
             let vote = self.raft.server_metrics().borrow_watched().vote;
             return refusal(vote, None);
         }
-        // A vote for a hand-over passes over openraft's lease.
+        // Marking the request as a transfer bypasses openraft's lease.
         rpc.leadership_transfer = true;
         match self.raft.vote(rpc).await {
             Ok(response) => wire::VoteResponse {
@@ -35,7 +35,7 @@ impl ReplicaReceiver {
         }
     }
 
-    /// Whether this replica would vote for another. Changes nothing. `None`: it has stopped.
+    /// Handles a pre-vote request, which changes no state. Returns `None` if the replica has stopped.
     async fn would_vote(&self, rpc: VoteRequest<TypeConfig>) -> Option<wire::VoteResponse> {
         let look = |state: &openraft::RaftState<TypeConfig>| {
             (*state.vote_ref(), state.log_ids.last().copied())
@@ -46,7 +46,7 @@ impl ReplicaReceiver {
         Some(wire::VoteResponse { granted, ..refused })
     }
 
-    /// Whether there is a leader, here or elsewhere, that shows signs of life.
+    /// Returns whether the group has a live leader, which may be this replica.
     fn has_leader(&self) -> bool {
         let lives = |silence: Option<Duration>| silence.is_some_and(|silence| silence < self.lease);
         let heard = self.heard.silence();

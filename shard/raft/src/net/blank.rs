@@ -1,15 +1,16 @@
-//! Whether a group has begun: what a first member asks the others before it begins with an empty log.
+//! The bootstrap check, which an initial member runs before it starts with an empty log.
 //!
-//! A first member with nothing stored is new, or it has lost its disk. If it has, it may have acknowledged entries
-//! and given votes that it doesn't know of any more; it must not vote, as a majority with it could lack what was
-//! committed. It can't tell by itself. So it asks the others who of them is blank: has no entry but the one that
-//! names the first members.
+//! An initial member with no data is either new or has lost its disk. In the second case it may have forgotten
+//! acknowledged entries and granted votes. It must then not vote, because a quorum that includes it could lack
+//! committed entries. The member cannot distinguish the cases itself, so it queries which other members are blank,
+//! meaning that they have no entry except the initial membership.
 //!
-//! Of `n` members a majority has `q = n/2 + 1`. Anything that was committed is in the logs of `q - 1` others at least,
-//! so if `n - q + 1` of the `n - 1` others are blank, nothing was committed. Who isn't answered by so many waits: the
-//! group forms when they are there, or it is there and doesn't take a member with another disk.
+//! With `n` members, the quorum is `q = n/2 + 1`. Any committed entry is in the logs of at least `q - 1` other members,
+//! so nothing was committed if `n - q + 1` of the `n - 1` others are blank. A member without enough blank responses
+//! waits: either the group forms when the others start, or it already exists and does not accept a member with a new
+//! disk.
 //!
-//! What this doesn't see: a disk that is lost while a group of five or more begins, in the moment between two answers.
+//! The check misses one case: a disk lost between two responses while a group of five or more is bootstrapping.
 
 use std::time::Duration;
 
@@ -20,14 +21,14 @@ use prost::Message;
 
 use crate::wire::{BlankAnswer, To};
 
-/// The number of other `members` that have to be blank, so that one with nothing stored may begin.
+/// Returns how many other members must be blank before a member without data may start.
 fn needed(members: usize) -> usize {
     let quorum = members / 2 + 1;
     (members - quorum + 1).min(members - 1)
 }
 
-/// Whether the others of a group's first members say that nothing was committed. `others`: their replicas and peer
-/// addresses; who doesn't answer within `limit` says nothing.
+/// Returns whether the other initial members confirm that nothing was committed. `others` lists their replica ids and
+/// peer addresses. A member that does not respond within `limit` does not count as blank.
 pub(crate) async fn nothing_committed(
     peers: &Peers,
     group: u32,
@@ -52,14 +53,13 @@ pub(crate) async fn nothing_committed(
 mod tests {
     use super::needed;
 
-    /// Any majority that committed something is noticed: it has a member among those that would have
-    /// to be blank.
+    /// Any quorum that committed an entry intersects the members that must be blank.
     #[test]
-    fn a_majority_is_never_missed() {
+    fn committed_quorum_is_always_detected() {
         for members in 2..=9 {
             let quorum = members / 2 + 1;
             let others = members - 1;
-            // One of the majority is who asks.
+            // One member of the quorum is the caller itself.
             assert!(quorum - 1 + needed(members) > others, "{members} members");
             assert!(needed(members) <= others);
         }

@@ -20,8 +20,8 @@ pub(crate) use receive::ReplicaReceiver;
 pub(crate) use send::DialerFactory;
 pub(crate) use snapshot_pace::RateLimit;
 
-/// The addresses of nodes.
+/// Resolves node ids to addresses.
 pub trait Directory: Send + Sync + 'static {
-    /// The peer address (`host:port`) of a node, if it is known.
+    /// Returns the peer address (`host:port`) of a node, if known.
     fn peer_addr(&self, node: u32) -> Option<String>;
 }

@@ -1,20 +1,20 @@
-//! ReadIndex: asks other nodes whether leaders still lead, in one exchange a pair of nodes for all groups.
+//! ReadIndex: leadership checks for all groups, batched into one exchange per pair of nodes.
 //!
 //! ```text
-//!   group 1 ─┐                       ┌─ in flight: one frame, questions of many groups
+//!   group 1 ─┐                       ┌─ in flight: one frame with the checks of many groups
 //!   group 2 ─┼─▶ checks at node 2 ───┤
-//!   group 7 ─┘                       └─ gather until the answer is there, or its time is over
+//!   group 7 ─┘                       └─ queued until the response arrives or times out
 //! ```
 //!
-//! A replica supports the leader of a term as long as it has promised its vote to nobody else in that
-//! term and to nobody in a later one. It answers from the votes that its log has been given to save,
-//! which is before any answer with such a vote leaves; openraft isn't asked, and no log is written.
+//! A replica supports the leader of a term as long as it has promised its vote to no other replica in that term and to
+//! none in a later term. It responds from the votes submitted to its log, which are recorded before any response that
+//! carries them is sent. The check involves neither openraft nor a log write.
 //!
-//! Why a majority of those proves leadership (the argument of ReadIndex, Ongaro's thesis §6.4, with
-//! votes in place of heartbeats): a later leader was elected by a majority. The two majorities share a
-//! replica. It answered after the question was sent; had it voted for the later leader before, it
-//! would not have supported the former. So nobody else was elected before the question was sent, and
-//! nothing was committed, let alone acknowledged, that this leader doesn't know of.
+//! A supporting majority proves leadership by the ReadIndex argument (Ongaro's thesis, §6.4), with votes in place of
+//! heartbeats. Any later leader was elected by a majority, and the two majorities share a replica. That replica
+//! responded after the check was sent, and would not have supported this leader had it already voted for the later one.
+//! No other leader was therefore elected before the check was sent, and no entry unknown to this leader was committed
+//! or acknowledged.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
@@ -31,16 +31,16 @@ use super::Directory;
 use crate::wire::{LeaderCheck, ReadIndexRequest, ReadIndexResponse};
 use crate::{ConfirmError, metrics};
 
-/// The questions to all nodes, shared by the groups of a node.
+/// The leadership checks to all peers, shared by the groups of a node.
 pub(crate) struct LeaderChecks {
     peers: Arc<Peers>,
     directory: Arc<dyn Directory>,
-    /// The time after which a question is lost.
+    /// The timeout of a check.
     limit: Duration,
     nodes: Mutex<HashMap<u32, Arc<NodeChecks>>>,
 }
 
-/// The questions to one node.
+/// The checks to one node.
 struct NodeChecks {
     state: Mutex<Gathering>,
     round_trip: Histogram,
@@ -55,7 +55,7 @@ impl NodeChecks {
     }
 }
 
-/// Groups ask once at a time, so there are never more questions than replicas.
+/// The queued checks. Each group has one check at a time, so the number of replicas bounds the queue.
 #[derive(Default)]
 struct Gathering {
     asking: bool,
@@ -81,14 +81,14 @@ impl LeaderChecks {
         })
     }
 
-    /// Asks the voter in `check.to`, which lives on `node`.
+    /// Queues a check for the voter `check.to` on `node`.
     pub(crate) fn ask(self: &Arc<Self>, node: u32, check: LeaderCheck, tally: Arc<Tally>) {
         let checks = {
-            let mut nodes = self.nodes.lock().expect("no panic under this lock");
+            let mut nodes = self.nodes.lock().expect("the mutex is not poisoned");
             let checks = nodes.entry(node).or_insert_with(|| NodeChecks::to(node));
             checks.clone()
         };
-        let mut state = checks.state.lock().expect("no panic under this lock");
+        let mut state = checks.state.lock().expect("the mutex is not poisoned");
         state.waiting.push(Question { check, tally });
         if !state.asking {
             state.asking = true;
@@ -98,10 +98,10 @@ impl LeaderChecks {
 
     async fn serve(self: Arc<Self>, node: u32, checks: Arc<NodeChecks>) {
         loop {
-            // Whoever is ready to run now may have a question too.
+            // Yield so that other ready tasks can add their checks.
             tokio::task::yield_now().await;
             let questions = {
-                let mut state = checks.state.lock().expect("no panic under this lock");
+                let mut state = checks.state.lock().expect("the mutex is not poisoned");
                 if state.waiting.is_empty() {
                     state.asking = false;
                     return;
@@ -125,7 +125,7 @@ impl LeaderChecks {
         }
     }
 
-    /// The answers in the order of the questions; none if the node doesn't answer.
+    /// Returns the results in request order, or none if the node does not respond.
     async fn exchange(&self, node: u32, leaders: Vec<LeaderCheck>) -> Vec<bool> {
         let Some(addr) = self.directory.peer_addr(node) else {
             return Vec::new();
@@ -136,40 +136,40 @@ impl LeaderChecks {
         let decoded = answer.map(ReadIndexResponse::decode);
         match decoded {
             Ok(Ok(answer)) => answer.supported,
-            // Unreachable, or it can't be read: it says nothing either way.
+            // An unreachable node or a malformed response counts neither for nor against the leader.
             Ok(Err(_)) | Err(_) => Vec::new(),
         }
     }
 }
 
-/// A voter's word about a leader.
+/// A voter's response to a leadership check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum VoterAnswer {
-    /// It has promised nobody else its vote.
+    /// The voter has promised its vote to no other replica.
     Supported,
-    /// It has, or isn't there.
+    /// The voter has promised its vote to another replica, or is not running.
     Outvoted,
-    /// No answer in time.
+    /// The check timed out.
     Silent,
 }
 
-/// Counts the answers to one question.
+/// Counts the responses of one confirmation round.
 pub(crate) struct Tally {
     open: Mutex<Option<Open>>,
 }
 
 struct Open {
-    /// One set of voters, or two while they change: a majority of each is wanted.
+    /// One set of voters, or two during joint consensus. A majority of each is required.
     configs: Vec<BTreeSet<u64>>,
     supported: BTreeSet<u64>,
-    /// Voters that have not been counted.
+    /// The number of voters not yet counted.
     left: usize,
     outvoted: bool,
     done: oneshot::Sender<Result<(), ConfirmError>>,
 }
 
 impl Tally {
-    /// `leader` supports itself. The receiver has the result once it is clear.
+    /// Starts a tally in which `leader` supports itself. The receiver gets the result as soon as it is decided.
     pub(crate) fn open(
         configs: Vec<BTreeSet<u64>>,
         leader: u64,
@@ -179,7 +179,7 @@ impl Tally {
         let open = Open {
             configs,
             supported: BTreeSet::new(),
-            // The leader may be none of them, when it is to be removed.
+            // A leader that is being removed may not be a voter.
             left: voters.len() + usize::from(!voters.contains(&leader)),
             outvoted: false,
             done,
@@ -191,9 +191,9 @@ impl Tally {
         (Arc::new(tally), result)
     }
 
-    /// Counts the word of one voter; each is counted once.
+    /// Counts one voter's response. Each voter is counted once.
     pub(crate) fn count(&self, voter: u64, answer: VoterAnswer) {
-        let mut state = self.open.lock().expect("no panic under this lock");
+        let mut state = self.open.lock().expect("the mutex is not poisoned");
         let Some(open) = state.as_mut() else { return };
         open.left = open.left.saturating_sub(1);
         match answer {
@@ -210,13 +210,13 @@ impl Tally {
             (false, _) => return,
         };
         if let Some(open) = state.take() {
-            // Whoever gave up meanwhile needs no answer.
+            // The caller may have stopped waiting.
             let _ = open.done.send(result);
         }
     }
 }
 
-/// Whether some replicas are a majority of each set of voters.
+/// Returns whether `supported` is a majority of each set of voters.
 pub(crate) fn majorities(configs: &[BTreeSet<u64>], supported: &BTreeSet<u64>) -> bool {
     let majority =
         |config: &BTreeSet<u64>| config.intersection(supported).count() > config.len() / 2;
@@ -228,10 +228,10 @@ mod tests {
     use super::*;
 
     type Result = std::result::Result<(), ConfirmError>;
-    /// Sets of voters, what they say, and what comes of it.
+    /// The voter sets, their responses, and the expected result.
     type Case<'a> = (&'a [&'a [u64]], &'a [(u64, VoterAnswer)], Option<Result>);
 
-    /// Counts `answers` in a group with these voters, led by 1; the result after the last, if any.
+    /// Tallies `answers` in a group with these voters and leader 1, and returns the result, if decided.
     fn tallied(configs: &[&[u64]], answers: &[(u64, VoterAnswer)]) -> Option<Result> {
         let configs = configs
             .iter()
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_of_each_set_of_voters_is_wanted() {
+    fn majority_of_each_voter_set_is_required() {
         use VoterAnswer::{Outvoted, Silent, Supported};
         let outvoted = Err(ConfirmError::NotLeader { leader: None });
         let cases: &[Case] = &[
@@ -269,7 +269,7 @@ mod tests {
                 Some(outvoted.clone()),
             ),
             (&[&[1, 2, 3, 4, 5]], &[(2, Supported)], None),
-            // While the voters change, one set alone isn't enough.
+            // During joint consensus, one set alone is not enough.
             (
                 &[&[1, 2, 3], &[1, 4, 5]],
                 &[(2, Supported), (3, Supported)],
@@ -280,7 +280,7 @@ mod tests {
                 &[(2, Supported), (5, Supported)],
                 Some(Ok(())),
             ),
-            // A leader that is to be removed doesn't count itself.
+            // A leader that is being removed does not count itself.
             (&[&[2, 3, 4]], &[(2, Supported)], None),
             (
                 &[&[2, 3, 4]],

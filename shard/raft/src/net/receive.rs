@@ -1,7 +1,7 @@
-//! The receiving side: frames of the Raft services, for all replicas of this node.
+//! The receiving side of the Raft services, for all replicas of this node.
 //!
-//! Appends of one stream go to openraft in order and are answered as their writes become durable;
-//! all else is answered by a task of its own.
+//! Appends of one stream are passed to openraft in order, and acknowledged as their writes become durable. Other
+//! requests are handled in their own tasks.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, RwLock};
@@ -26,13 +26,13 @@ use crate::state::Places;
 use crate::types::{Raft, TypeConfig};
 use crate::wire;
 
-/// A replica as the inbox knows it.
+/// The inbox's handle to a replica.
 pub(crate) struct ReplicaReceiver {
     pub(super) raft: Raft,
     log: Arc<Log>,
     pub(super) heard: Arc<Heard>,
     doubts: Arc<Doubts>,
-    /// See [`crate::campaign`].
+    /// The leader lease, described in [`crate::campaign`].
     pub(super) lease: Duration,
     appends: Mutex<HashMap<u64, Stream>>,
     snapshots: Mutex<HashMap<u64, mpsc::Sender<(Frame, wire::SnapshotChunk)>>>,
@@ -63,14 +63,15 @@ impl ReplicaReceiver {
         }
     }
 
-    /// An append or a heartbeat has come: a sign of life, if it is of the leader that this replica has.
+    /// Records contact with the leader if an append or heartbeat comes from the leader that this replica supports.
     fn hear(&self, vote: &wire::Vote) {
         if vote.committed && self.log.supports_leader(vote.term, vote.replica) {
             self.heard.now();
         }
     }
 
-    /// The leader knows this replica to have had an entry that it hasn't: it stops, see [`crate::doubt`].
+    /// Quarantines and stops the replica, which lacks an entry that it acknowledged to the leader. See
+    /// [`crate::doubt`].
     async fn has_lost(&self, missing: wire::LogId) {
         let (group, replica) = (self.log.place.group, self.log.place.replica);
         if !self.doubts.note(group, replica, Some(missing)) {
@@ -78,13 +79,13 @@ impl ReplicaReceiver {
         }
         let index = missing.index;
         self.log.stop.note(format!(
-            "the replica is in doubt: its log has lost entry {index}, which it had acknowledged"
+            "the replica is quarantined: its log has lost entry {index}, which it had acknowledged"
         ));
         tracing::error!(
             group,
             replica,
             index,
-            "a replica is in doubt and stops: it has confirmed an entry to its leader that its log has lost"
+            "a replica is quarantined and stops: its log has lost an entry that it acknowledged to the leader"
         );
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(group, replica, %error, "a replica did not stop cleanly");
@@ -92,7 +93,7 @@ impl ReplicaReceiver {
     }
 }
 
-/// Takes the frames of the Raft services.
+/// The handler for incoming Raft frames.
 pub struct Inbox {
     engine: Arc<dyn Engine>,
     places: Arc<Places>,
@@ -109,18 +110,19 @@ impl Inbox {
     }
 
     pub(crate) fn add(&self, group: u32, replica: u64, receiver: ReplicaReceiver) {
-        let mut replicas = self.replicas.write().expect("no panic under this lock");
+        let mut replicas = self.replicas.write().expect("the lock is not poisoned");
         replicas.insert((group, replica), Arc::new(receiver));
     }
 
     pub(crate) fn remove(&self, group: u32, replica: u64) {
-        let mut replicas = self.replicas.write().expect("no panic under this lock");
+        let mut replicas = self.replicas.write().expect("the lock is not poisoned");
         replicas.remove(&(group, replica));
     }
 
-    /// A stopped replica counts as absent. openraft would log an error for each message that it gets.
+    /// Looks up a running replica. A stopped one counts as absent, because openraft would log an error for each
+    /// message.
     fn find(&self, to: wire::To) -> Option<Arc<ReplicaReceiver>> {
-        let replicas = self.replicas.read().expect("no panic under this lock");
+        let replicas = self.replicas.read().expect("the lock is not poisoned");
         let found = replicas.get(&(to.group, to.replica));
         found.filter(|found| !found.log.stop.has_stopped()).cloned()
     }
@@ -134,9 +136,9 @@ impl Inbox {
         replica.hear(&request.vote);
         let stream = request.stream;
         let request = (frame, append_request(request));
-        let mut appends = replica.appends.lock().expect("no panic under this lock");
+        let mut appends = replica.appends.lock().expect("the mutex is not poisoned");
         let rejected = match appends.get(&link.id()) {
-            // After a failed append the stream's task is gone, and the rest of it isn't wanted.
+            // After a failed append, the stream's task has exited and the rest of the stream is dropped.
             Some(open) if open.id == stream => open.requests.try_send(request).err(),
             _ => {
                 let (requests, queue) = mpsc::channel(4 * APPENDS_UNDER_WAY_MAX);
@@ -154,7 +156,7 @@ impl Inbox {
             }
         };
         if let Some(mpsc::error::TrySendError::Full((frame, _))) = rejected {
-            // A sender has no more than the window under way; this one doesn't count.
+            // The sender has exceeded its window, so this append is rejected.
             reply(link, &frame, &wire::AppendResponse::default());
         }
         Ok(())
@@ -173,7 +175,8 @@ impl Inbox {
             let (prev, last) = (rpc.prev_log_id, rpc.prev_log_id);
             let response = match replica.raft.append_entries(rpc).await {
                 Ok(response) => match response.into_stream_result(prev, last) {
-                    // A heartbeat speaks of what was confirmed, an append may be a question.
+                    // A heartbeat refers to an acknowledged entry, so a conflict means data loss. An append, in
+                    // contrast, may be a probe.
                     Err(StreamAppendError::Conflict(missing)) => {
                         replica.has_lost(missing.into()).await;
                         wire::AppendResponse::default()
@@ -187,7 +190,7 @@ impl Inbox {
         Ok(())
     }
 
-    /// Answered at once: it takes a look at each log's vote and no more.
+    /// Responds inline, because it only reads each log's vote.
     fn read_index(&self, link: &Arc<Link>, frame: Frame) -> Result<(), prost::DecodeError> {
         let question = wire::ReadIndexRequest::decode(frame.body.clone())?;
         let supports = |asked: &wire::LeaderCheck| {
@@ -199,7 +202,8 @@ impl Inbox {
         Ok(())
     }
 
-    /// A replica that is stored and doesn't run yet is asked again.
+    /// Handles a bootstrap check. A stored replica that is not running yet is reported as not blank, so the caller
+    /// retries.
     fn blank(&self, link: &Arc<Link>, frame: Frame) -> Result<(), prost::DecodeError> {
         let to = wire::To::decode(frame.body.clone())?;
         let is_blank = match self.find(to) {
@@ -236,10 +240,10 @@ impl Inbox {
                     request.last.map(Into::into),
                 );
                 if let Err(error) = replica.raft.handle_transfer_leader(request).await {
-                    tracing::warn!(%error, "a leadership transfer cannot be taken");
+                    tracing::warn!(%error, "failed to accept a leadership transfer");
                 }
             }
-            // Fire and forget, as openraft has it; a lost transfer ends in an election.
+            // Transfers are fire-and-forget in openraft; a lost one ends in an election.
             let _ = link.send(frame.reply(Bytes::new())).await;
         });
         Ok(())
@@ -252,10 +256,14 @@ impl Inbox {
             ..wire::SnapshotResponse::default()
         };
         let Some(replica) = self.find(chunk.to) else {
-            reply(link, &frame, &refuse("the replica is not running here"));
+            reply(
+                link,
+                &frame,
+                &refuse("the replica is not running on this node"),
+            );
             return Ok(());
         };
-        let mut snapshots = replica.snapshots.lock().expect("no panic under this lock");
+        let mut snapshots = replica.snapshots.lock().expect("the mutex is not poisoned");
         if chunk.sequence == 0 {
             let (chunks, queue) = mpsc::channel(APPENDS_UNDER_WAY_MAX);
             snapshots.insert(link.id(), chunks);
@@ -298,7 +306,7 @@ impl Handler for Inbox {
             Some(Service::Hello | Service::Shard | Service::Placement) | None => Ok(()),
         };
         if let Err(error) = taken {
-            tracing::warn!(%error, "a peer sent a Raft message that cannot be read");
+            tracing::warn!(%error, "a peer sent a malformed Raft message");
             link.close();
         }
     }
@@ -318,14 +326,14 @@ async fn serve_appends(
     .map(move |(frame, request)| {
         asking
             .lock()
-            .expect("no panic under this lock")
+            .expect("the mutex is not poisoned")
             .push_back(frame);
         request
     });
     let answer = async {
         let mut results = std::pin::pin!(replica.raft.stream_append(requests));
         while let Some(result) = results.next().await {
-            let frame = asked.lock().expect("no panic under this lock").pop_front();
+            let frame = asked.lock().expect("the mutex is not poisoned").pop_front();
             let Some(frame) = frame else { return };
             let failed = !matches!(result, Ok(Ok(_)));
             let response = match result {
@@ -342,8 +350,8 @@ async fn serve_appends(
         () = answer => {}
         () = link.gone() => {}
     }
-    let mut appends = replica.appends.lock().expect("no panic under this lock");
-    // A failed stream stays noted, so that what is left of it is not taken for a new one.
+    let mut appends = replica.appends.lock().expect("the mutex is not poisoned");
+    // A failed stream stays registered, so that its remaining frames are not mistaken for a new stream.
     if link.is_gone() && appends.get(&link.id()).is_some_and(|open| open.id == id) {
         appends.remove(&link.id());
     }
@@ -373,12 +381,12 @@ async fn serve_snapshot(
         () = take => {}
         () = link.gone() => {}
     }
-    let mut snapshots = replica.snapshots.lock().expect("no panic under this lock");
+    let mut snapshots = replica.snapshots.lock().expect("the mutex is not poisoned");
     snapshots.remove(&link.id());
 }
 
 fn reply(link: &Link, frame: &Frame, message: &impl Message) {
-    // A link that doesn't keep up is closed by `send_now`; the sender asks again on a new one.
+    // `send_now` closes a link that cannot keep up, and the sender retries on a new one.
     let _ = link.send_now(frame.reply(Bytes::from(message.encode_to_vec())));
 }
 

@@ -1,4 +1,4 @@
-//! The sending side of one replica towards another.
+//! The sending side of the Raft transport, from one replica to another.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,19 +28,18 @@ use crate::space::SpaceReports;
 use crate::types::{Member, TypeConfig, Vote};
 use crate::wire;
 
-/// Appends that one stream has under way.
+/// The maximum number of in-flight appends per stream.
 pub(super) const APPENDS_UNDER_WAY_MAX: usize = 64;
-/// An append that isn't answered for so long is lost, and its stream with it. Longer than openraft's
-/// own limit (a heartbeat interval): a follower may be busy with its disk, and save a new leader's vote before;
-/// and a lost link is noticed as such.
+/// The timeout of an append, which also ends its stream. It is longer than openraft's own limit of one heartbeat
+/// interval, because a follower may be busy with its disk and may first have to persist a new leader's vote. A broken
+/// link is detected separately.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// After an append the next request is taken when there are entries for it, or so much later. Without
-/// new entries it says only that those of the last one are committed; with them it says so too, and
-/// is saved. A follower has no hurry to hear it: nobody reads there.
+/// The maximum time to wait for new entries after an append. A request without entries would only carry the commit
+/// index, which the next append carries anyway. Followers serve no current reads, so the commit index is not urgent.
 const COMMIT_DELAY: Duration = Duration::from_millis(10);
 
-/// Makes the [`Dialer`]s of one group.
+/// Creates the [`Dialer`]s of one group.
 #[derive(Clone)]
 pub(crate) struct DialerFactory {
     pub(crate) group: u32,
@@ -48,15 +47,15 @@ pub(crate) struct DialerFactory {
     pub(crate) directory: Arc<dyn Directory>,
     pub(crate) snapshot_chunk_bytes: usize,
     pub(crate) snapshot_rate: Arc<super::RateLimit>,
-    /// The last index of the log of this side.
+    /// The last index of the local log.
     pub(crate) appended: watch::Sender<u64>,
-    /// Entries that its log keeps.
+    /// The entries that the local log retains for snapshot transfers.
     pub(crate) needed: Arc<Needed>,
     pub(crate) acked: Arc<Acked>,
     pub(crate) space: Arc<SpaceReports>,
 }
 
-/// One replica, seen from another.
+/// The Raft network client for one target replica.
 pub(crate) struct Dialer {
     pub(super) to: wire::To,
     node: u32,
@@ -163,7 +162,7 @@ pub(super) fn rpc_error(error: CallError) -> RPCError<TypeConfig> {
     }
 }
 
-/// Heartbeats always pass: they need no space, and their responses end the pause.
+/// Heartbeats are always allowed: they need no space, and their responses end the pause.
 fn check_space(
     reports: &SpaceReports,
     to: wire::To,
@@ -180,7 +179,9 @@ fn unreadable(error: prost::DecodeError) -> RPCError<TypeConfig> {
 }
 
 fn unavailable() -> RPCError<TypeConfig> {
-    RPCError::Unreachable(Unreachable::from_string("the replica is not running there"))
+    RPCError::Unreachable(Unreachable::from_string(
+        "the replica is not running on the target node",
+    ))
 }
 
 fn encode_append(
@@ -215,7 +216,7 @@ fn append_result(
     }
 }
 
-/// openraft's requests of one append stream, taken as [`COMMIT_DELAY`] says.
+/// The requests of one openraft append stream, delayed by up to [`COMMIT_DELAY`].
 struct Unhurried<S> {
     input: S,
     appended: watch::Receiver<u64>,
@@ -239,7 +240,7 @@ where
         futures::stream::unfold(self, |mut this| async move {
             if let Some(sent) = this.sent {
                 let more = this.appended.wait_for(|last| *last > sent);
-                // Over time, or the log is gone: openraft knows what comes next.
+                // On a timeout or a closed log, openraft decides what to send next.
                 let _ = tokio::time::timeout(COMMIT_DELAY, more).await;
             }
             let request = this.input.next().await?;
@@ -265,8 +266,8 @@ impl NetStreamAppend<TypeConfig> for Dialer {
             let (peer, lane) = match self.lane().await {
                 Ok(found) => found,
                 Err(error) => {
-                    // openraft waits out its backoff where a request is taken: without one taken it
-                    // would be here again at once, for as long as the peer is down.
+                    // openraft applies its backoff when a request is taken from the stream. Without taking one, it
+                    // would retry in a tight loop while the peer is down.
                     input.next().await;
                     return Err(error);
                 }
@@ -277,8 +278,8 @@ impl NetStreamAppend<TypeConfig> for Dialer {
                 Service::RaftHeartbeat => option.hard_ttl(),
                 _ => APPEND_TIMEOUT,
             };
-            // Each request is queued when it is taken from `input`, so they arrive in order;
-            // only the answers are waited for side by side.
+            // Each request is queued when it is taken from `input`, so requests arrive in order. Only the responses are
+            // awaited concurrently.
             let requests = Unhurried::new(input, self.factory.appended.subscribe()).into_stream();
             let (acked, space) = (self.factory.acked.clone(), self.factory.space.clone());
             let answers = requests.map(move |rpc| {
@@ -351,8 +352,7 @@ impl NetTransferLeader<TypeConfig> for Dialer {
 
 impl NetBackoff<TypeConfig> for Dialer {
     fn backoff(&self) -> Option<Backoff> {
-        // A peer that can't be reached now is asked again soon: it is most often restarting, and an
-        // attempt costs little.
+        // An unreachable peer is retried soon, because it is usually restarting and an attempt is cheap.
         Some(Backoff::new(std::iter::repeat(Duration::from_millis(100))))
     }
 }

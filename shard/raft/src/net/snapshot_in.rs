@@ -1,9 +1,9 @@
-//! Receiving a state: chunks go under a storage id of their own, which takes over only when all of
-//! them are there and add up.
+//! Snapshot reception. Chunks are staged under a new storage id, which replaces the state only after all chunks have
+//! arrived and been verified.
 //!
-//! Chunks bypass the write-ahead log, so each value is written once: by a flush, into a table or a blob file. One flush after
-//! the last chunk makes the state durable before the replica's pointer moves to it. A crash before that leaves an unreferenced
-//! storage id, which the next start removes.
+//! Chunks bypass the write-ahead log, so each value is written once: by a flush, into a table or a blob file. One flush
+//! after the last chunk makes the state durable before the replica's pointer moves to it. A crash before that leaves an
+//! unreferenced storage id, which the next start removes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,10 +29,10 @@ const LEVEL0_FILES_MAX: u64 = 16;
 const BACKLOG_PAUSE: Duration = Duration::from_millis(50);
 const BACKLOG_PAUSES_MAX: u32 = 100;
 
-/// One transfer under way.
+/// An incoming snapshot transfer.
 pub(super) struct Staging {
     engine: Arc<dyn Engine>,
-    /// `None`: the state has taken over, or is being installed.
+    /// The staged state, or `None` once it is installed or being installed.
     staged: Option<Staged>,
     sequence: u64,
     pairs: u64,
@@ -104,7 +104,7 @@ impl Staging {
         }
     }
 
-    /// Stores the next chunk; after the last one the whole, if it adds up. The whole is durable.
+    /// Stores the next chunk. After the last chunk, verifies the snapshot, makes it durable and returns it.
     pub(super) fn stage(
         &mut self,
         chunk: wire::SnapshotChunk,
@@ -115,7 +115,7 @@ impl Staging {
             .filter(|_| chunk.sequence == self.sequence)
         else {
             return Err(format!(
-                "chunk {} came where {} was expected",
+                "received chunk {} but expected chunk {}",
                 chunk.sequence, self.sequence
             ));
         };
@@ -128,7 +128,7 @@ impl Staging {
         }
         let prefix = keys::prefix_range(staged.storage()).start;
         let mut batch = WriteBatch::with_capacity(chunk.pairs.len());
-        // Nothing that tests can do damages a state on its way, so the bug brings that along.
+        // Tests cannot corrupt a snapshot in transit, so the planted bug also drops a pair.
         let lost = usize::from(planted::is(planted::SNAPSHOT_NOT_CHECKED));
         for pair in chunk.pairs.iter().skip(lost) {
             add_to_hash(&mut self.hash, pair);
@@ -140,14 +140,16 @@ impl Staging {
             .write(batch.essential().unlogged())
             .map_err(|error| error.to_string())?;
         if planted::fails(planted::SNAPSHOT_RECEIVING) {
-            return Err("as a test wants it".to_owned());
+            return Err("injected failure".to_owned());
         }
         let Some(end) = chunk.end else {
             return Ok(None);
         };
         let adds_up = (end.pairs, end.hash) == (self.pairs, self.hash.digest());
         if !adds_up && !planted::is(planted::SNAPSHOT_NOT_CHECKED) {
-            return Err("the chunks do not add up to what was sent".to_owned());
+            return Err(
+                "snapshot verification failed: the pair count or hash does not match".to_owned(),
+            );
         }
         self.engine.flush().map_err(|error| error.to_string())?;
         let Some(staged) = self.staged.take() else {

@@ -1,4 +1,4 @@
-//! Sending a state: scanned from an engine snapshot chunk by chunk, never whole in memory.
+//! Snapshot sending. The state is scanned from an engine snapshot in chunks, and is never held in memory in full.
 
 use std::time::Duration;
 
@@ -23,12 +23,12 @@ use crate::state::{OpenraftSnapshot, SnapshotSource, StateSnapshot};
 use crate::types::{TypeConfig, Vote};
 use crate::wire;
 
-/// The bytes that may be unanswered: enough for the default rate at a round trip of 30 ms ...
+/// The maximum number of unacknowledged bytes, enough for the default rate at a 30 ms round trip.
 const WINDOW_BYTES: usize = 4 << 20;
-/// ... in at least and at most this many chunks. The receiver of every release queues 64.
+/// The minimum and maximum number of chunks in the window. The receiver queues 64 in every release.
 const WINDOW_CHUNKS_MIN: usize = 4;
 const WINDOW_CHUNKS_MAX: usize = 16;
-/// The receiver writes a chunk, or installs the whole, within this.
+/// The time allowed for the receiver to write a chunk or install the snapshot.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
 type Failure = StreamingError<TypeConfig>;
@@ -45,7 +45,7 @@ impl NetSnapshot<TypeConfig> for Dialer {
     ) -> Result<SnapshotResponse<TypeConfig>, Failure> {
         let StateSnapshot::View(source) = snapshot.snapshot else {
             return Err(StreamingError::Network(NetworkError::from_string(
-                "a staged state is not there to be sent",
+                "a staged snapshot cannot be sent",
             )));
         };
         let last = source.applied.last.map_or(0, |last| last.index);
@@ -88,7 +88,7 @@ async fn send_chunks(
     let mut progress = Progress::new("sent");
     let reader = ChunkReader::new(dialer.to, vote.into(), source, chunk_bytes);
     let chunks = stream::try_unfold((reader, rate), |(mut reader, rate)| async move {
-        // The scan reads the disk, so it gets a thread that may block.
+        // The scan reads the disk, so it runs on a blocking thread.
         let engine = reader.source.engine.clone();
         let read = run_blocking(engine.as_ref(), move || {
             let chunk = reader.next();
@@ -144,7 +144,7 @@ fn other<E: std::error::Error + 'static>(error: &E) -> Failure {
     StreamingError::Network(NetworkError::new(error))
 }
 
-/// Cuts a state into chunks.
+/// Splits a state into snapshot chunks.
 pub(super) struct ChunkReader {
     to: wire::To,
     vote: wire::Vote,
@@ -230,7 +230,7 @@ impl ChunkReader {
     }
 }
 
-/// Adds a pair to the hash of a transfer, lengths first, so that no other cut hashes the same.
+/// Adds a pair to the hash of a transfer. Length prefixes make the key and value boundaries unambiguous.
 pub(super) fn add_to_hash(hash: &mut Xxh3, pair: &wire::Pair) {
     hash.update(&(pair.key.len() as u64).to_le_bytes());
     hash.update(&pair.key);

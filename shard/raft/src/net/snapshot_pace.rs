@@ -16,7 +16,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(10);
 pub(crate) struct RateLimit {
     /// Zero is no limit.
     bytes_per_second: u64,
-    /// The time at which the admitted bytes are paid for.
+    /// The time at which the rate limit will have covered all admitted bytes.
     paid_at: Mutex<Option<Instant>>,
 }
 
@@ -41,7 +41,7 @@ impl RateLimit {
             return Duration::ZERO;
         }
         let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
-        let mut paid_at = self.paid_at.lock().expect("no panic under this lock");
+        let mut paid_at = self.paid_at.lock().expect("the mutex is not poisoned");
         let start = paid_at.map_or(now, |paid_at| paid_at.max(now));
         *paid_at = Some(start + cost);
         (start - now).saturating_sub(BURST)

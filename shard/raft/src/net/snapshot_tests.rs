@@ -1,4 +1,4 @@
-//! A state as chunks: what arrives is what was sent, or it is refused and leaves nothing.
+//! Snapshot chunking tests: a snapshot either arrives intact, or is rejected and leaves no data.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::wire;
 
 type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// Of the sender.
+/// The sender's storage id.
 const STORAGE: keys::StorageId = 3;
 
 fn pairs() -> impl Strategy<Value = Pairs> {
@@ -31,7 +31,7 @@ fn chunks(pairs: &Pairs, chunk_bytes: usize) -> Vec<wire::SnapshotChunk> {
         let key = [&STORAGE.to_be_bytes()[..], key].concat();
         batch.put(Space::State, key, value.clone());
     }
-    // Others' states lie on both sides.
+    // The states of other replicas lie on both sides.
     for storage in [STORAGE - 1, STORAGE + 1] {
         batch.put(Space::State, keys::meta(storage, 9), vec![1]);
     }
@@ -69,7 +69,7 @@ fn stored(engine: &MemoryEngine) -> Pairs {
     pairs
 }
 
-/// Takes frames as they come; what was installed, if anything.
+/// Receives the frames in order. Returns the completed snapshot, if any, and the data left afterwards.
 fn receive(frames: &[Vec<u8>]) -> (Option<Pairs>, Pairs) {
     let engine = MemoryEngine::new();
     let shared: Arc<dyn Engine> = Arc::new(engine.clone());
@@ -77,14 +77,14 @@ fn receive(frames: &[Vec<u8>]) -> (Option<Pairs>, Pairs) {
     let mut staging = Staging::new(shared, &places).unwrap();
     let mut taken = None;
     for frame in frames {
-        // A chunk that can't be read ends its link.
+        // A malformed chunk closes its link.
         let Ok(chunk) = wire::SnapshotChunk::decode(&frame[..]) else {
             break;
         };
         match staging.stage(chunk) {
             Ok(None) => {}
             Ok(Some((staged, applied))) => {
-                // openraft asks for it; it must not panic.
+                // openraft calls this, so it must not panic.
                 let _ = applied.meta();
                 taken = Some(stored(&engine));
                 drop(staged);
@@ -151,16 +151,16 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(300) })]
 
     #[test]
-    fn a_snapshot_arrives_as_it_was_sent(pairs in pairs(), chunk_bytes in 1..200_usize) {
+    fn snapshot_round_trips_through_chunks(pairs in pairs(), chunk_bytes in 1..200_usize) {
         let frames: Vec<_> = chunks(&pairs, chunk_bytes).iter().map(Message::encode_to_vec).collect();
         let (taken, left) = receive(&frames);
         prop_assert_eq!(taken, Some(pairs));
-        prop_assert_eq!(left, Pairs::new(), "what nobody installs goes");
+        prop_assert_eq!(left, Pairs::new(), "an uninstalled snapshot is removed");
     }
 
-    /// Bytes changed, chunks lost, doubled and in another order: never a panic, never another state.
+    /// Corrupt, lost, duplicated or reordered chunks never cause a panic or a different state.
     #[test]
-    fn a_damaged_snapshot_is_not_installed(
+    fn corrupt_snapshot_is_not_installed(
         pairs in pairs(),
         chunk_bytes in 1..100_usize,
         damage in prop::collection::vec((0..5_u8, any::<prop::sample::Index>(), any::<prop::sample::Index>(), any::<u8>()), 1..4),
@@ -184,6 +184,6 @@ proptest! {
         if let Some(taken) = taken {
             prop_assert_eq!(taken, pairs);
         }
-        prop_assert_eq!(left, Pairs::new(), "a refused transfer leaves nothing");
+        prop_assert_eq!(left, Pairs::new(), "a rejected transfer leaves no data");
     }
 }

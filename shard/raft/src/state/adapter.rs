@@ -1,12 +1,13 @@
 //! Drives a [`StateMachine`] for openraft.
 //!
-//! **What entries change isn't logged a second time.** A crash takes the state back to where it was last flushed, and the
-//! rest is applied again from the log: so the log is purged only up to there ([`applied::flushed`]). All else that is
-//! written to the state's space goes through the engine's write-ahead log: pointers, and states that arrive.
+//! **State changes bypass the WAL.** A crash reverts the state to its last flush, and later entries are reapplied from
+//! the Raft log. The log is therefore purged only up to that flush ([`applied::flushed`]). Other writes to the state
+//! space, such as storage pointers, go through the engine's WAL.
 //!
-//! An entry's effects are written only after the entry itself is (`Log::wait_written`), and the engine syncs its log before
-//! a flush ends. So a state is never ahead of its log, and nothing here needs a sync of its own. The price: after a
-//! crash a state may be much older than it was; every read waits for a leadership confirmation, which covers that.
+//! An entry's effects are written only after the entry itself (`Log::wait_written`), and the engine syncs its WAL
+//! before a flush completes. A state is therefore never ahead of its log, and this module needs no sync of its own to
+//! apply entries. The cost is that a state may be much older after a crash. Reads are unaffected, because each waits
+//! for a leadership confirmation.
 
 use std::io;
 use std::sync::Arc;
@@ -30,18 +31,18 @@ use crate::types::{
 };
 use crate::wire;
 
-/// Entries of one round of applies.
+/// The maximum number of entries in one apply round.
 const ROUND_ENTRIES_MAX: usize = 256;
 
 pub(crate) type OpenraftSnapshot = Snapshot<CommittedLeaderId, u64, Member, StateSnapshot>;
 
-/// A state as openraft hands it around: never the bytes, only where they are.
+/// The snapshot data that openraft passes around, which is a reference to a state and never its contents.
 pub(crate) enum StateSnapshot {
-    /// Nothing: only its position was asked for.
+    /// No data, because only the position was requested.
     Named,
-    /// A view of a state here, to be sent.
+    /// A view of a local state, to be sent.
     View(SnapshotSource),
-    /// A state that arrived under a storage id of its own, to be installed.
+    /// A received state under its own storage id, to be installed.
     Staged(Staged),
 }
 
@@ -53,13 +54,13 @@ pub(crate) struct SnapshotSource {
     pub(crate) applied: wire::Applied,
 }
 
-/// One replica's state machine under openraft.
+/// Adapts one replica's state machine to openraft.
 pub(crate) struct Adapter {
     machine: Box<dyn StateMachine>,
     view: StateView,
     log: Arc<Log>,
     places: Arc<Places>,
-    /// With what has gathered.
+    /// The applied position, including buffered changes.
     applied: wire::Applied,
     gathered: Option<Gathered>,
     meters: metrics::Apply,
@@ -87,12 +88,12 @@ impl Adapter {
         Ok(adapter)
     }
 
-    /// Up to where the state goes.
+    /// Returns the last applied entry.
     pub(crate) fn applied(&self) -> Option<wire::LogId> {
         self.applied.last
     }
 
-    /// Readers see all that is applied.
+    /// Makes all applied changes visible to readers.
     fn publish(&mut self) {
         if let Some(last) = self.applied.last {
             self.machine.published(position(last));
@@ -101,7 +102,7 @@ impl Adapter {
         }
     }
 
-    /// The state as it is, to be sent.
+    /// Returns a snapshot of the current state for sending.
     pub(crate) fn snapshot(&mut self) -> io::Result<OpenraftSnapshot> {
         planted::at(planted::SNAPSHOT_BUILDING);
         self.write()?;
@@ -117,14 +118,14 @@ impl Adapter {
         })
     }
 
-    /// Applies what is there.
+    /// Applies one round of entries.
     async fn round(&mut self, items: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
         let Some((last, _)) = items.last() else {
             return Ok(());
         };
         let last = last.log_id.index;
         if !self.log.is_written(last) {
-            // Nothing gathers while the disk is waited for.
+            // Write the buffered changes before waiting for the disk.
             self.write()?;
             self.log.wait_written(last).await?;
         }
@@ -153,14 +154,14 @@ impl Adapter {
         Ok(())
     }
 
-    /// Whether nobody needs to see what was applied last.
+    /// Returns whether the applied changes may stay buffered, because no proposer or reader is waiting for them.
     fn may_gather(&self, is_answered: bool) -> bool {
         let is_awaited = self.view.awaited() > self.log.applied();
         is_answered && !is_awaited && !self.machine.is_followed() && !self.log.votes_for_itself()
     }
 
-    /// Writes what has gathered. After an error nothing more is applied, as it would stand after a hole, and the state isn't
-    /// shown to anybody: it lacks what `applied` says that it has.
+    /// Writes the buffered changes. After an error, no more entries are applied, because they would follow a gap, and
+    /// no snapshot is served, because the state lacks changes that `applied` includes.
     pub(super) fn write(&mut self) -> io::Result<()> {
         if let Some(error) = self.log.broken() {
             return Err(io::Error::other(error.clone()));
@@ -169,7 +170,7 @@ impl Adapter {
             return Ok(());
         };
         self.write_gathered(gathered).map_err(|error| {
-            tracing::error!(%error, "the state cannot be written");
+            tracing::error!(%error, "failed to write the state");
             self.log.set_broken(&error);
             io::Error::other(error)
         })
@@ -220,7 +221,7 @@ impl Adapter {
     }
 
     async fn install(&mut self, staged: Staged) -> Result<(), caucus_engine::Error> {
-        // What has gathered belongs to the old state, which goes.
+        // The buffered changes belong to the old state, which is being replaced.
         self.gathered = None;
         let storage = staged.keep();
         let (group, replica) = (self.log.place.group, self.log.place.replica);
@@ -239,14 +240,14 @@ impl Adapter {
             Ok(())
         })?;
         self.view.swap(storage);
-        // Only now: a reader that finds the old state going must also find that it isn't the state any
-        // more. After a crash in between the sweep at the next start removes it.
+        // Delete only after the swap, so that a reader who finds old keys missing also sees the new storage id. After a
+        // crash in between, the sweep at the next start removes the old state.
         let mut batch = WriteBatch::new();
         batch.delete_range(Space::State, keys::prefix_range(old));
         engine.write(batch.essential())?;
         let (sender, synced) = oneshot::channel();
         engine.sync(Box::new(move |result| {
-            // Gone only with the whole replica.
+            // The receiver is dropped only with the replica.
             let _ = sender.send(result);
         }));
         synced.await.unwrap_or(Err(caucus_engine::Error::Closed))?;
@@ -265,7 +266,7 @@ fn position(id: wire::LogId) -> Position {
     }
 }
 
-/// "Building" a snapshot is to name the state as far as it is flushed: openraft purges the log up to there.
+/// A snapshot builder that only records the flushed position of the state, up to which openraft may purge the log.
 pub(crate) struct Builder(Option<io::Result<OpenraftSnapshot>>);
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
@@ -273,7 +274,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 
     async fn build_snapshot(&mut self) -> io::Result<OpenraftSnapshot> {
         let built = self.0.take();
-        built.ok_or_else(|| io::Error::other("this builder has built"))?
+        built.ok_or_else(|| io::Error::other("the snapshot builder was already used"))?
     }
 }
 
@@ -323,7 +324,7 @@ impl RaftStateMachine<TypeConfig> for Adapter {
         let installed = match snapshot {
             StateSnapshot::Staged(staged) => self.install(staged).await.map_err(io::Error::other),
             StateSnapshot::Named | StateSnapshot::View(_) => {
-                Err(io::Error::other("what is here cannot be installed"))
+                Err(io::Error::other("only a staged snapshot can be installed"))
             }
         };
         self.log.stop.observe(installed)

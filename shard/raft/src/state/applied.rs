@@ -1,4 +1,4 @@
-//! The position of a state: a record in each, written with what entries change.
+//! The applied position of a state, which is stored in the same batch as the entries' changes.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::StateView;
 use crate::run_blocking;
 use crate::wire::Applied;
 
-/// `record` of [`keys::meta`]: the applied position. Numbers from 16 on are the state machine's.
+/// The [`keys::meta`] record of the applied position. Numbers from 16 belong to the state machine.
 const META_APPLIED: u8 = 1;
 
 pub(crate) fn put(batch: &mut WriteBatch, storage: keys::StorageId, applied: &Applied) {
@@ -26,8 +26,8 @@ pub(super) fn read<R: Reader + ?Sized>(
     decode(reader.get(Space::State, &keys::meta(storage, META_APPLIED))?)
 }
 
-/// The position of the state that no crash takes back. Up to there, and no further, the log may be purged: what comes
-/// after is applied again from it.
+/// Returns the applied position that survives any crash. The log may be purged only up to it, because later entries are
+/// reapplied from the log.
 pub(crate) fn flushed(view: &StateView) -> Result<Applied, Error> {
     let key = keys::meta(view.storage(), META_APPLIED);
     match planted::is(planted::PURGED_BEFORE_FLUSHED) {
@@ -36,11 +36,11 @@ pub(crate) fn flushed(view: &StateView) -> Result<Applied, Error> {
     }
 }
 
-/// Flushes all states of an engine, on a thread that may block if its calls do.
+/// Flushes all states of an engine, on a blocking thread if necessary.
 pub(crate) async fn flush(engine: &Arc<dyn Engine>) -> Result<(), Error> {
     let flushing = engine.clone();
     let flushed = run_blocking(engine.as_ref(), move || flushing.flush()).await;
-    // Else the runtime ends.
+    // A join error means that the runtime is shutting down.
     flushed.unwrap_or(Err(Error::Closed))
 }
 
@@ -49,6 +49,6 @@ fn decode(stored: Option<Bytes>) -> Result<Applied, Error> {
         return Ok(Applied::default());
     };
     Applied::decode(bytes).map_err(|error| Error::Corruption {
-        context: format!("the applied position: {error}"),
+        context: format!("cannot decode the applied position: {error}"),
     })
 }

@@ -1,8 +1,8 @@
-//! Damage that a replica's readers find.
+//! Detection of corruption by a replica's readers.
 //!
-//! A state with a hole can lead a group for long: what is damaged may be of the past, which applying never reads, and
-//! whoever asks for it would get an error for good, though other replicas have it. So any read that finds damage stops
-//! the replica ([`crate::Group`] does it), and the others serve.
+//! A replica with a corrupt state could lead its group for a long time. The corruption may be in history, which apply
+//! never reads, and reads of it would fail permanently even though other replicas have the data. Any read that finds
+//! corruption therefore stops the replica (through [`crate::Group`]), so that the others serve instead.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,12 +14,12 @@ use caucus_engine::{
 };
 use tokio::sync::watch;
 
-/// The first damage that was found, if any.
+/// The first corruption error found, if any.
 #[derive(Clone, Default)]
 pub(crate) struct Damage(Arc<watch::Sender<Option<Error>>>);
 
 impl Damage {
-    /// An engine whose readers look for damage.
+    /// Wraps an engine so that its reads report corruption.
     pub(crate) fn watch(&self, engine: Arc<dyn Engine>) -> Arc<dyn Engine> {
         Arc::new(Watched {
             inner: engine,
@@ -27,12 +27,12 @@ impl Damage {
         })
     }
 
-    /// Returns when some was found.
+    /// Waits until corruption is found, and returns the error.
     pub(crate) async fn found(&self) -> Error {
         let mut damage = self.0.subscribe();
         let found = damage.wait_for(Option::is_some).await;
         let found = found.ok().and_then(|found| found.clone());
-        found.expect("this holds a sender, and waited for it")
+        found.expect("the sender is alive and an error is set")
     }
 
     fn look<T>(&self, read: Result<T, Error>) -> Result<T, Error> {
@@ -49,7 +49,7 @@ impl Damage {
     }
 }
 
-/// An engine or a snapshot.
+/// An engine or snapshot whose reads report corruption.
 struct Watched<T: ?Sized> {
     inner: Arc<T>,
     damage: Damage,

@@ -1,13 +1,13 @@
-//! Followers write their states in large batches.
+//! Write batching on followers, which buffer state changes across apply rounds.
 //!
 //! ```text
-//!   entries ──▶ Gathered: one Txn over rounds of applies ──▶ engine
+//!   entries ──▶ Gathered: one Txn across apply rounds ─────▶ engine
 //!                 full, or awaited, or old (`write_in_time`) ─┘
 //! ```
 //!
-//! Only leaders answer reads of the present, so on a follower nobody waits for the state but who reads the past there, and
-//! that one says so ([`crate::Group::hurry`]). The first entry of a term that a replica leads ends the gathering, and
-//! [`crate::Group::confirm`] waits for that one to be in the engine.
+//! Only leaders serve current reads, so on a follower only historical reads wait for the state, and they signal that
+//! ([`crate::Group::hurry`]). The first entry of a term that the replica leads ends the buffering, and
+//! [`crate::Group::confirm`] waits for that entry to be in the engine.
 
 use std::time::Duration;
 
@@ -18,17 +18,17 @@ use tokio::time::timeout;
 use super::{Adapter, StateView, Txn};
 use crate::types::Raft;
 
-/// Entries of one batch.
+/// The maximum number of entries in one batch.
 const ENTRIES_MAX: usize = 32;
-/// Bytes of changes after which no further entry joins a batch.
+/// The size of the changes at which a batch is full.
 const BYTES_MAX: usize = 4 << 20;
-/// After this long a batch is written at the latest, if the replica has nothing else to do.
+/// The maximum time that an otherwise idle replica buffers a batch.
 const GATHERED_FOR: Duration = Duration::from_millis(50);
 
-/// A replica that stops waits no longer than this.
+/// The maximum time that a stopping replica waits for its last batch.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(1);
 
-/// Changes that aren't in the engine yet.
+/// Buffered changes that are not in the engine yet.
 pub(super) struct Gathered {
     pub(super) txn: Txn,
     pub(super) entries: usize,
@@ -47,7 +47,7 @@ impl Gathered {
     }
 }
 
-/// Sees to it that nothing gathers for long. Ends with the replica.
+/// Writes buffered changes when they are due. Ends with the replica.
 pub(crate) async fn write_in_time(raft: Raft, view: StateView) {
     let mut server = raft.server_metrics();
     loop {
@@ -65,20 +65,20 @@ pub(crate) async fn write_in_time(raft: Raft, view: StateView) {
     }
 }
 
-/// Returns when what has begun to gather is to be written.
+/// Waits until the buffered changes are due to be written.
 async fn due(view: &StateView) {
-    // Who began to wait before all that is written gets it a little early once more, which does no harm.
+    // A leftover notification from an earlier reader causes one early write, which is harmless.
     let _ = timeout(GATHERED_FOR, view.awaiting().notified()).await;
 }
 
-/// For a replica that is about to stop. The log has it all, so this may fail, and is given up if it takes long.
+/// Writes the buffered changes before a replica stops. This is best effort, because the log has all entries.
 pub(crate) async fn write_now(raft: &Raft) {
     let _ = timeout(WRITTEN_WITHIN, raft.with_state_machine(write)).await;
 }
 
-/// Comes after the applies that wait already.
+/// Writes the buffered changes, after the applies that are already queued.
 fn write(state: &mut Adapter) -> BoxFuture<'_, ()> {
-    // An error has ended the log, and with it the replica.
+    // An error has already marked the log as broken, which stops the replica.
     let _ = state.write();
     Box::pin(ready(()))
 }
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn nothing_gathers_on_while_a_reader_waits() {
+    async fn waiting_reader_ends_buffering_immediately() {
         let view = StateView::new(Arc::new(MemoryEngine::new()), 1);
         let begun = Instant::now();
         due(&view).await;

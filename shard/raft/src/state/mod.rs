@@ -1,4 +1,4 @@
-//! The state of a replica: what the layer above implements, and how openraft drives it.
+//! The state of a replica: the state machine interface, and its adapter for openraft.
 
 mod adapter;
 pub(crate) mod applied;

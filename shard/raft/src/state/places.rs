@@ -1,8 +1,7 @@
 //! The storage ids of this node's replicas.
 //!
-//! A storage id is never used twice. A replica's record points to the id of its log and to that of
-//! its state; a snapshot arrives under a new id and takes over with one pointer write. What no record
-//! points to is removed when the node starts.
+//! A storage id is never reused. A replica's pointer record holds the ids of its log and its state. A snapshot is
+//! received under a new id and installed with one pointer write. Unreferenced ids are removed when the node starts.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -11,10 +10,10 @@ use bytes::Bytes;
 use caucus_engine::{Direction, Engine, Error, Space, WriteBatch, keys};
 use prost::Message;
 
-/// `record` of [`keys::node`]: the next storage id.
+/// The [`keys::node`] record of the next storage id.
 const NEXT_STORAGE: u8 = 1;
 
-/// The places of one replica's log and state.
+/// The storage ids of one replica's log and state.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Place {
     #[prost(uint32, tag = "1")]
@@ -62,8 +61,7 @@ impl Places {
         Ok(this)
     }
 
-    /// Removes what no replica points to: snapshots that were not finished, states that were
-    /// replaced.
+    /// Removes unreferenced storage, such as unfinished snapshots and replaced states.
     fn sweep(&self) -> Result<(), Error> {
         let (next, mut used) = {
             let inner = self.lock();
@@ -92,10 +90,10 @@ impl Places {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Inner> {
-        self.inner.lock().expect("no panic under this lock")
+        self.inner.lock().expect("the mutex is not poisoned")
     }
 
-    /// The place of a replica; a new one if it has none yet.
+    /// Returns the storage ids of a replica, allocating them if it has none.
     pub(crate) fn of(&self, group: u32, replica: u64) -> Result<Place, Error> {
         if let Some(place) = self.lock().places.get(&(group, replica)) {
             return Ok(*place);
@@ -111,7 +109,7 @@ impl Places {
         Ok(place)
     }
 
-    /// A storage id that was never used before.
+    /// Allocates a new storage id.
     pub(crate) fn allocate(&self) -> Result<keys::StorageId, Error> {
         let mut inner = self.lock();
         let id = inner.next;
@@ -127,7 +125,7 @@ impl Places {
         Ok(id)
     }
 
-    /// Adds to `batch` that a replica is at `place` from now on.
+    /// Adds the write of a replica's pointer record to `batch`.
     pub(crate) fn point(&self, group: u32, replica: u64, place: Place, batch: &mut WriteBatch) {
         batch.put(
             Space::State,
@@ -136,19 +134,19 @@ impl Places {
         );
     }
 
-    /// The batch of [`Places::point`] is written.
+    /// Updates the in-memory pointer after the batch of [`Places::point`] is written.
     pub(crate) fn moved(&self, group: u32, replica: u64, place: Place) {
         self.lock().places.insert((group, replica), place);
     }
 
-    /// Whether the replica was here and was removed.
+    /// Returns whether the replica was removed from this node.
     pub(crate) fn was_wiped(&self, group: u32, replica: u64) -> Result<bool, Error> {
         let key = keys::wiped(u64::from(group), replica);
         Ok(self.engine.get(Space::State, &key)?.is_some())
     }
 
-    /// Removes a replica and all that it stored. A record stays that it was here: it has voted, and must not be born again
-    /// without its memory.
+    /// Removes a replica and all its data. A tombstone remains, because a replica that has voted must not be recreated
+    /// without its votes.
     pub(crate) fn wipe(&self, group: u32, replica: u64) -> Result<(), Error> {
         let Some(place) = self.lock().places.remove(&(group, replica)) else {
             return Ok(());
@@ -165,7 +163,7 @@ impl Places {
         self.engine.write(batch.essential())
     }
 
-    /// All replicas that have a place here.
+    /// Returns all replicas that have storage on this node.
     pub(crate) fn replicas(&self) -> Vec<(u32, u64)> {
         self.lock().places.keys().copied().collect()
     }
@@ -173,6 +171,6 @@ impl Places {
 
 fn corrupt() -> Error {
     Error::Corruption {
-        context: "a record of the node's storage ids".to_owned(),
+        context: "invalid record of the node's storage ids".to_owned(),
     }
 }

@@ -1,4 +1,4 @@
-//! A state that arrives: under a storage id of its own until it takes over.
+//! An incoming snapshot, staged under its own storage id until it is installed.
 
 use std::sync::Arc;
 
@@ -6,8 +6,8 @@ use caucus_engine::{Engine, Error, Space, WriteBatch, keys};
 
 use super::Places;
 
-/// A storage id that no replica points to yet. Whoever drops it before it took over (a transfer that
-/// broke off, a snapshot that openraft refused) removes what is stored there.
+/// A storage id that no replica points to yet. Dropping it before installation, as after an interrupted transfer or a
+/// snapshot that openraft rejected, deletes its data.
 pub(crate) struct Staged {
     engine: Arc<dyn Engine>,
     storage: keys::StorageId,
@@ -27,7 +27,7 @@ impl Staged {
         self.storage
     }
 
-    /// A replica points to it from now on, or may do so after a crash.
+    /// Keeps the data, because a replica now points to it, or may do so after a crash.
     pub(crate) fn keep(mut self) -> keys::StorageId {
         self.kept = true;
         self.storage
@@ -43,7 +43,7 @@ impl Drop for Staged {
         batch.delete_range(Space::State, keys::prefix_range(self.storage));
         if let Err(error) = self.engine.write(batch.essential()) {
             // The sweep at the next start removes it.
-            tracing::warn!(%error, "an unfinished snapshot cannot be removed now");
+            tracing::warn!(%error, "failed to remove an unfinished snapshot");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Changing the state of one replica.
+//! Buffered changes to the state of one replica.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use caucus_engine::{Direction, Error, Reader, Scan, Space, WriteBatch, keys};
 
 use super::StateView;
 
-/// The changes of some entries: they enter the engine as one batch. Reads see them.
+/// The changes of several entries, which are written to the engine as one batch. Reads through it see those changes.
 pub struct Txn {
     view: StateView,
     storage: keys::StorageId,
@@ -19,21 +19,21 @@ pub struct Txn {
     freed_bytes: u64,
 }
 
-/// In the order of keys: scans need it, and a batch in order enters the engine faster.
+/// The changes in key order, which scans need and which makes the engine write faster.
 type Changes = BTreeMap<Key, Change>;
 
 #[derive(Default)]
 struct Change {
-    /// `None`: the key is removed.
+    /// The new value, or `None` for a delete.
     value: Option<Bytes>,
-    /// The engine doesn't have the key.
+    /// Whether the key is absent from the engine.
     is_new: bool,
 }
 
-/// A key that is ordered as its bytes are. Most comparisons end with the first of them, which are at hand.
+/// A key in bytewise order, with its first eight bytes inline, which decide most comparisons.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
-    /// Filled up with zeros.
+    /// The first eight bytes, padded with zeros.
     first: u64,
     bytes: Bytes,
 }
@@ -55,7 +55,7 @@ impl Borrow<[u8]> for Key {
 }
 
 impl Txn {
-    /// No changes yet.
+    /// Creates an empty transaction.
     pub fn new(view: StateView) -> Txn {
         let storage = view.storage();
         Txn {
@@ -67,7 +67,7 @@ impl Txn {
         }
     }
 
-    /// Bytes of keys and values that were set, as often as they were.
+    /// Returns the total size of all writes, counting each overwrite again.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -77,12 +77,12 @@ impl Txn {
         self.bytes += bytes;
     }
 
-    /// The first part of each key.
+    /// Returns the storage id, which is the prefix of every key.
     pub fn storage(&self) -> keys::StorageId {
         self.storage
     }
 
-    /// The value of a key, with the changes so far.
+    /// Returns the value of a key, including buffered changes.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         match self.changes.get(key) {
             Some(changed) => Ok(changed.value.clone()),
@@ -95,8 +95,8 @@ impl Txn {
         self.set(key, value.into(), false);
     }
 
-    /// Sets a key that is known to have no value. If it is removed again within the batch, as locks and the records of
-    /// requests are, the engine never hears of it.
+    /// Sets a key that is known not to exist. If the key is deleted within the same batch, as locks and request records
+    /// often are, it never reaches the engine.
     pub fn create(&mut self, key: Bytes, value: impl Into<Bytes>) {
         self.set(key, value.into(), true);
     }
@@ -118,17 +118,17 @@ impl Txn {
         }
     }
 
-    /// See [`WriteBatch::frees`].
+    /// Declares freed bytes, like [`WriteBatch::frees`].
     pub fn frees(&mut self, bytes: u64) {
         self.freed_bytes += bytes;
     }
 
-    /// See [`Engine::enable_blob_files`](caucus_engine::Engine::enable_blob_files).
+    /// Calls [`Engine::enable_blob_files`](caucus_engine::Engine::enable_blob_files).
     pub fn enable_blob_files(&self) {
         self.view.engine().enable_blob_files();
     }
 
-    /// Each key once, with its last value.
+    /// Converts the changes into a batch with the last value of each key.
     pub fn into_batch(self) -> WriteBatch {
         let mut batch = WriteBatch::with_capacity(self.changes.len() + 1);
         batch.frees(self.freed_bytes);
@@ -150,7 +150,7 @@ impl Reader for Txn {
         }
     }
 
-    /// A scan shows the changes made before it began.
+    /// Returns a scan that includes the changes made before it began.
     fn scan<'a>(
         &'a self,
         space: Space,
@@ -179,7 +179,7 @@ impl Reader for Txn {
     }
 }
 
-/// A scan of the engine with changes over it.
+/// An engine scan merged with the buffered changes.
 struct Overlaid<'a> {
     stored: Box<dyn Scan + Send + 'a>,
     stored_next: Option<(Bytes, Bytes)>,
@@ -188,7 +188,7 @@ struct Overlaid<'a> {
     start: Bytes,
     end: Option<Bytes>,
     direction: Direction,
-    /// The place where the changes go on: past this key, or at it after a seek.
+    /// The position in the changes: after this key, or at it following a seek.
     from: Option<Bound<Bytes>>,
 }
 

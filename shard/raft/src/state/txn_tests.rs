@@ -1,4 +1,4 @@
-//! Reads with changes over them, against a map that has both.
+//! Tests of reads through buffered changes, against an engine that has the changes applied.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ fn key(number: u8) -> Bytes {
     vec![b'k', number].into()
 }
 
-/// Takes a scan's pairs, with a seek after some of them.
+/// Collects the pairs of a scan, with a seek after the first two.
 fn pairs(
     reader: &dyn Reader,
     range: (u8, u8),
@@ -30,13 +30,17 @@ fn pairs(
     while let Some(pair) = scan.next().unwrap() {
         pairs.push(pair);
     }
-    assert_eq!(scan.next().unwrap(), None, "the end is the end");
+    assert_eq!(
+        scan.next().unwrap(),
+        None,
+        "an exhausted scan stays exhausted"
+    );
     pairs
 }
 
 proptest! {
     #[test]
-    fn a_scan_shows_what_an_engine_with_the_changes_would(
+    fn scan_matches_an_engine_with_the_changes_applied(
         stored in prop::collection::btree_map(0u8..24, 0u8..9, 0..16),
         changes in prop::collection::btree_map(0u8..24, prop::option::of(0u8..9), 0..16),
         range in (0u8..24, 0u8..26),
@@ -83,12 +87,12 @@ proptest! {
 }
 
 #[test]
-fn only_what_came_and_went_within_a_batch_is_left_out_of_it() {
+fn only_keys_created_and_deleted_within_a_batch_are_omitted() {
     let mut txn = Txn::new(StateView::new(Arc::new(MemoryEngine::new()), 1));
     txn.create(key(1), "came");
     txn.put(key(1), "changed");
     txn.delete(key(1));
-    // The engine has this one.
+    // The engine may have this key.
     txn.delete(key(2));
     txn.create(key(2), "again");
     txn.delete(key(2));
@@ -101,7 +105,7 @@ fn only_what_came_and_went_within_a_batch_is_left_out_of_it() {
 }
 
 #[test]
-fn keys_are_ordered_as_their_bytes() {
+fn keys_are_ordered_bytewise() {
     let keys = [
         "",
         "\0",

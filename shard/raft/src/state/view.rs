@@ -1,4 +1,4 @@
-//! Reading the state of one replica.
+//! Read access to the state of one replica.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use caucus_engine::{Direction, Engine, Error, Scan, Space, keys};
 use tokio::sync::Notify;
 
-/// The state of one replica, as far as it is in the engine. Cheap to clone.
+/// The state of one replica as written to the engine. Cheap to clone.
 #[derive(Clone)]
 pub struct StateView {
     engine: Arc<dyn Engine>,
@@ -17,21 +17,21 @@ pub struct StateView {
 
 #[derive(Default)]
 struct Shared {
-    /// Changes when a snapshot takes the place of the state.
+    /// The storage id, which changes when a snapshot is installed.
     storage: AtomicU32,
     /// The term of the last entry whose changes are in the engine.
     term: AtomicU64,
-    /// Changes have begun to gather: see [`super::gather`].
+    /// Notified when changes start to be buffered; see [`super::gather`].
     gathering: Notify,
-    /// Readers wait for what the entry at this index changes.
+    /// The highest index that a reader is waiting for.
     awaited: AtomicU64,
-    /// A reader has begun to wait.
+    /// Notified when a reader starts to wait.
     awaiting: Notify,
 }
 
 impl StateView {
-    /// The state that lies under `storage`. A host makes those of its replicas; whoever drives a state
-    /// machine without a log makes its own.
+    /// Creates a view of the state under `storage`. A host creates the views of its replicas; this is for callers that
+    /// drive a state machine without a log.
     pub fn new(engine: Arc<dyn Engine>, storage: keys::StorageId) -> StateView {
         let shared = Shared {
             storage: AtomicU32::new(storage),
@@ -47,14 +47,14 @@ impl StateView {
         self.shared.storage.store(storage, Ordering::Release);
     }
 
-    /// The place of the state now: the first part of each of its keys. When a snapshot has taken its
-    /// place, the keys under the old number go away: who reads several things, or one thing that may
-    /// not be missing, asks again afterwards and keeps what was read only if the number is the same.
+    /// Returns the current storage id, which is the prefix of every key. Installing a snapshot deletes the keys under
+    /// the old id. A caller that reads several keys, or a key that must exist, must therefore check afterwards that the
+    /// id is unchanged.
     pub fn storage(&self) -> keys::StorageId {
         self.shared.storage.load(Ordering::Acquire)
     }
 
-    /// The term of the last entry whose changes readers see.
+    /// Returns the term of the last entry whose changes are visible to readers.
     pub(crate) fn term(&self) -> u64 {
         self.shared.term.load(Ordering::Acquire)
     }
@@ -67,7 +67,7 @@ impl StateView {
         &self.shared.gathering
     }
 
-    /// A reader waits for what the entry at `index` changes: it isn't gathered, or no longer.
+    /// Signals that a reader is waiting for the entry at `index`, so that its changes are written without buffering.
     pub(crate) fn hurry(&self, index: u64) {
         self.shared.awaited.fetch_max(index, Ordering::AcqRel);
         self.shared.awaiting.notify_one();
@@ -81,17 +81,17 @@ impl StateView {
         &self.shared.awaiting
     }
 
-    /// The engine under it.
+    /// Returns the underlying engine.
     pub fn engine(&self) -> &Arc<dyn Engine> {
         &self.engine
     }
 
-    /// The value of a key of the state.
+    /// Returns the value of a state key.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         self.engine.get(Space::State, key)
     }
 
-    /// The keys of a range in ascending order.
+    /// Scans a range in ascending order.
     pub fn scan<'a>(&'a self, range: &Range<Bytes>) -> Result<Box<dyn Scan + Send + 'a>, Error> {
         self.engine
             .scan(Space::State, &range.start, &range.end, Direction::Forward)

@@ -1,5 +1,5 @@
-//! A follower applies what the others committed before its own disk has it. After a crash its state
-//! is never ahead of its log, whatever part of the un-synced survives.
+//! A follower may apply committed entries before they are durable on its own disk. After a crash, its state must never
+//! be ahead of its log, whichever unsynced writes survive.
 
 use std::sync::Arc;
 
@@ -12,10 +12,10 @@ use super::support_cluster::{Cluster, GROUP, commands, replica};
 use crate::log::{Log, LogPlace, MILESTONE_BYTES_MAX};
 use crate::wire;
 
-/// `record` of [`keys::meta`]: the applied position.
+/// The [`keys::meta`] record of the applied position.
 const META_APPLIED: u8 = 1;
 
-/// The applied and the last log position of a replica, as a crash left them.
+/// Returns the applied position and the last log position of a replica after a crash.
 fn positions(engine: &MemoryEngine, replica: u64) -> (Option<wire::LogId>, Option<wire::LogId>) {
     let rig = Rig::memory(engine);
     let place = rig.places.of(GROUP, replica).unwrap();
@@ -50,21 +50,21 @@ async fn a_crash_leaves_no_state_ahead_of_its_log() {
     engine.hold_syncs();
     let taped = cluster.nodes[&slow].taped.clone();
     let before = taped.borrow().index;
-    // One batch is written and waits for its sync; the others stay in the writer's queue.
+    // One batch is written and waits for its sync, while the others stay in the writer's queue.
     for round in 0..10 {
         cluster.propose(leader, commands("b", 10, round)).await;
     }
     let mut looks = 0;
-    until("it applied what it has not synced", || {
+    until("the follower applies unsynced entries", || {
         looks += 1;
-        // The batch that waits may be one from before, without any of these entries: the next one has some.
+        // The held batch may be an earlier one without any of these entries, in which case the next batch has some.
         if looks % 100 == 0 {
             engine.complete_syncs();
         }
         taped.borrow().index > before
     })
     .await;
-    // A flush doesn't wait for those who asked for a sync.
+    // A flush does not wait for pending sync requests.
     engine.flush().unwrap();
     for round in 0..3 {
         cluster.propose(leader, commands("c", 10, round)).await;
@@ -77,7 +77,7 @@ async fn a_crash_leaves_no_state_ahead_of_its_log() {
         assert!(applied <= last, "keeping {keep}: {applied:?} > {last:?}");
         ahead_of_sync = ahead_of_sync.max(applied.map_or(0, |id| id.index));
     }
-    assert!(ahead_of_sync > 20, "something was applied before its sync");
+    assert!(ahead_of_sync > 20, "an entry was applied before its sync");
     cluster.stop(slow).await;
     let crashed = Arc::new(engine.crash());
     cluster.start(slow, crashed).await.unwrap();

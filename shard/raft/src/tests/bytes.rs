@@ -1,4 +1,4 @@
-//! Bytes that were never written: refused, and never a panic.
+//! Fuzz tests: invalid bytes are rejected and never cause a panic.
 
 use caucus_engine::memory::MemoryEngine;
 use caucus_engine::record::{CHAIN_START, encode_record};
@@ -10,8 +10,7 @@ use super::support::{Rig, entry};
 use crate::types;
 use crate::wire::{self, Applied, LogId, Membership, Voters};
 
-/// Changes bytes as a disk or a hand might: flipped, cut, put in, taken from elsewhere, numbers at their
-/// ends.
+/// Generates mutations: bit flips, truncation, insertion, duplication and extreme numbers.
 fn damage() -> impl Strategy<Value = Vec<(u8, prop::sample::Index, u8)>> {
     prop::collection::vec((0..6_u8, any::<prop::sample::Index>(), any::<u8>()), 0..5)
 }
@@ -28,7 +27,7 @@ fn damaged(mut bytes: Vec<u8>, damage: &[(u8, prop::sample::Index, u8)]) -> Vec<
                 bytes.extend(tail);
             }
             4 => _ = bytes.drain(..at),
-            // The largest number there is, in the place of whatever follows.
+            // Replace the rest with the largest varint.
             _ => bytes
                 .splice(at.., [[0xff; 9].as_slice(), &[1]].concat())
                 .for_each(drop),
@@ -66,11 +65,11 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(1_000) })]
 
     #[test]
-    fn entries_and_messages_are_read_or_refused(which in 0..4_usize, damage in damage(), random in prop::collection::vec(any::<u8>(), 0..60)) {
+    fn decoding_corrupt_entries_and_messages_does_not_panic(which in 0..4_usize, damage in damage(), random in prop::collection::vec(any::<u8>(), 0..60)) {
         for bytes in [damaged(entries()[which].clone(), &damage), random] {
             let bytes = &bytes[..];
             if let Ok(entry) = wire::Entry::decode(bytes) {
-                // And back again, as it is sent on.
+                // The entry must round-trip, because it is forwarded to other replicas.
                 let entry = types::Entry::from(entry);
                 let again = wire::Entry::from(&entry);
                 prop_assert_eq!(types::Entry::from(again), entry);
@@ -93,15 +92,15 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(200) })]
 
-    /// A record whose checksum is right, with a content that nobody wrote; and damaged positions beside.
+    /// Opens a log whose record has a valid checksum but arbitrary content, and whose metadata is corrupt.
     #[test]
-    fn a_log_of_any_bytes_is_opened_or_doubted(
+    fn opening_a_log_with_arbitrary_content_does_not_panic(
         which in 0..4_usize,
         payload in damage(),
         beside in damage(),
         index in prop_oneof![Just(0_u64), Just(1), Just(u64::MAX - 1), Just(u64::MAX)],
     ) {
-        // Of the writer's task, which has nothing to do here.
+        // The writer's task needs a runtime, although it does no work here.
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let _inside = runtime.enter();
         let rig = Rig::memory(&MemoryEngine::new());
@@ -122,9 +121,9 @@ proptest! {
     }
 }
 
-/// A purge up to the last index there can be, and an entry after all: in doubt.
+/// A log that is purged up to the maximum index but still has an entry is quarantined.
 #[tokio::test]
-async fn nothing_follows_the_last_index() {
+async fn entry_after_the_maximum_index_is_rejected() {
     let rig = Rig::memory(&MemoryEngine::new());
     let storage = rig.storage(1);
     let (record, _) = encode_record(CHAIN_START, &[&entries()[2]]);

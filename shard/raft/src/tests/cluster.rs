@@ -1,4 +1,4 @@
-//! Three replicas that work: elections, proposals, confirmations, restarts.
+//! Tests of a healthy three-replica group: elections, proposals, confirmations and restarts.
 
 use std::sync::Arc;
 
@@ -16,17 +16,21 @@ async fn works(engines: Vec<Arc<dyn Engine>>) {
         cluster.start(node, engine).await.unwrap();
     }
     cluster.initialize().await;
-    // Again, and elsewhere: does nothing.
+    // A second initialization does nothing.
     cluster.initialize().await;
     let leader = cluster.leader().await;
     let numbers = cluster.propose(leader, commands("a", 500, 10)).await;
-    assert_eq!(numbers, (1..=500).collect::<Vec<u64>>(), "replies in order");
+    assert_eq!(
+        numbers,
+        (1..=500).collect::<Vec<u64>>(),
+        "replies arrive in order"
+    );
     let state = cluster.agree(500).await;
     let group = &cluster.nodes[&leader].group;
     let confirmed = within("a confirmation", group.confirm()).await.unwrap();
     assert_eq!(confirmed.term, group.leadership().term);
     assert!(cluster.nodes[&leader].taped.borrow().index >= state.index);
-    // A follower that was away catches up from the log.
+    // A restarted follower catches up from the log.
     let follower = if leader == 1 { 2 } else { 1 };
     let before = cluster.nodes[&follower].group.view().storage();
     let engine = cluster.stop(follower).await;
@@ -35,7 +39,7 @@ async fn works(engines: Vec<Arc<dyn Engine>>) {
     cluster.agree(600).await;
     let after = cluster.nodes[&follower].group.view().storage();
     assert_eq!(before, after, "no snapshot was needed");
-    // All at once.
+    // Restart all replicas at once.
     let mut engines = Vec::new();
     for node in 1..=3 {
         engines.push((node, cluster.stop(node).await));
@@ -50,26 +54,26 @@ async fn works(engines: Vec<Arc<dyn Engine>>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn in_memory() {
+async fn group_works_on_the_memory_engine() {
     let engine = || -> Arc<dyn Engine> { Arc::new(MemoryEngine::new()) };
     works((0..3).map(|_| engine()).collect()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn in_rocksdb() {
+async fn group_works_on_rocksdb() {
     let directory = tempfile::tempdir().unwrap();
     let engine = |node: u32| rocks(&directory.path().join(node.to_string()));
     works((0..3).map(engine).collect()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn proposals_of_other_terms_and_nodes_are_refused() {
+async fn proposals_in_other_terms_or_on_followers_are_rejected() {
     let (cluster, leader) = Cluster::three().await;
     let group = &cluster.nodes[&leader].group;
     let term = group.leadership().term;
     for wrong in [term - 1, term + 1] {
         let answer = group.propose(wrong, Bytes::from_static(b"stale")).await;
-        let refused = within("an answer", answer.unwrap()).await.err();
+        let refused = within("a response", answer.unwrap()).await.err();
         assert!(
             matches!(refused, Some(ProposeError::NotLeader { .. })),
             "{refused:?}"
@@ -78,10 +82,10 @@ async fn proposals_of_other_terms_and_nodes_are_refused() {
     let follower = if leader == 1 { 2 } else { 1 };
     let group = &cluster.nodes[&follower].group;
     let answer = group.propose(term, Bytes::from_static(b"astray")).await;
-    let refused = within("an answer", answer.unwrap()).await.err();
+    let refused = within("a response", answer.unwrap()).await.err();
     let leader_is = Some(leader);
     assert_eq!(refused, Some(ProposeError::NotLeader { leader: leader_is }));
-    let refused = within("an answer", group.confirm()).await;
+    let refused = within("a response", group.confirm()).await;
     assert_eq!(refused, Err(ConfirmError::NotLeader { leader: leader_is }));
     assert_eq!(cluster.propose(leader, commands("a", 1, 1)).await, [1]);
     cluster.agree(1).await;
@@ -100,7 +104,7 @@ async fn confirmations_are_shared() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transfer_moves_the_lead() {
+async fn transfer_moves_the_leadership() {
     let (cluster, leader) = Cluster::three().await;
     cluster.propose(leader, commands("a", 10, 1)).await;
     cluster.agree(10).await;
@@ -109,7 +113,7 @@ async fn a_transfer_moves_the_lead() {
     cluster.transfer(leader, next).await;
     let mut leadership = group.watch_leadership();
     let leads = leadership.wait_for(|leadership| leadership.here);
-    within("the new lead", leads).await.unwrap();
+    within("the new leader", leads).await.unwrap();
     assert_eq!(cluster.leader().await, next);
     assert_eq!(cluster.propose(next, commands("b", 1, 1)).await, [11]);
     cluster.agree(11).await;
@@ -117,7 +121,7 @@ async fn a_transfer_moves_the_lead() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wiped_replica_is_gone() {
+async fn wiped_replica_is_removed() {
     let (mut cluster, leader) = Cluster::three().await;
     cluster.propose(leader, commands("a", 10, 1)).await;
     cluster.agree(10).await;
@@ -127,7 +131,7 @@ async fn a_wiped_replica_is_gone() {
     host.wipe(GROUP, replica(away)).await.unwrap();
     assert!(host.stored().is_empty());
     assert!(host.group(GROUP, replica(away)).is_none());
-    // The others are a majority.
+    // The other two replicas still form a quorum.
     assert_eq!(cluster.propose(leader, commands("b", 1, 1)).await, [11]);
     cluster.stop(away).await;
     cluster.agree(11).await;

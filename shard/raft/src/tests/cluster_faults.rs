@@ -1,4 +1,4 @@
-//! Three replicas of which some stop, fail or are damaged.
+//! Tests of a three-replica group with stopped, failing or corrupt replicas.
 
 use std::sync::Arc;
 
@@ -11,20 +11,20 @@ use crate::state::Places;
 use crate::{ConfirmError, HostError, ProposeError};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_leads_when_the_leader_stops() {
+async fn new_leader_is_elected_when_the_leader_stops() {
     let (mut cluster, leader) = Cluster::three().await;
     cluster.propose(leader, commands("a", 50, 10)).await;
     cluster.agree(50).await;
     let old = cluster.nodes[&leader].group.clone();
     let term = old.leadership().term;
     let engine = cluster.stop(leader).await;
-    until("the stopped one leads no more", || !old.leadership().here).await;
+    until("the stopped replica steps down", || !old.leadership().here).await;
     let answer = old.propose(term, Bytes::from_static(b"late")).await;
     match answer {
-        Ok(answer) => assert!(within("an answer", answer).await.is_err()),
+        Ok(answer) => assert!(within("a response", answer).await.is_err()),
         Err(error) => assert!(matches!(error, ProposeError::Stopped(_)), "{error:?}"),
     }
-    let confirmed = within("an answer", old.confirm()).await;
+    let confirmed = within("a response", old.confirm()).await;
     assert!(
         matches!(confirmed, Err(ConfirmError::Stopped(_))),
         "{confirmed:?}"
@@ -38,7 +38,7 @@ async fn another_leads_when_the_leader_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_majority_nothing_is_confirmed_or_committed() {
+async fn nothing_is_confirmed_or_committed_without_a_quorum() {
     let (mut cluster, leader) = Cluster::three().await;
     cluster.propose(leader, commands("a", 1, 10)).await;
     let state = cluster.agree(1).await;
@@ -61,8 +61,8 @@ async fn without_a_majority_nothing_is_confirmed_or_committed() {
     for (node, engine) in engines {
         cluster.start(node, engine).await.unwrap();
     }
-    // It was refused, lost or committed; whatever it was, all agree, and the proposer learns of it.
-    let answered = within("an answer", proposed).await;
+    // The proposal is rejected, lost or committed. In each case the replicas agree and the proposer gets a result.
+    let answered = within("a response", proposed).await;
     let now = cluster.leader().await;
     let mut count = 1 + u64::from(answered.is_ok());
     if matches!(answered, Err(ProposeError::Unknown)) {
@@ -75,7 +75,7 @@ async fn without_a_majority_nothing_is_confirmed_or_committed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_disk_fails_gives_way() {
+async fn leader_with_a_failed_disk_is_replaced() {
     let (mut cluster, leader, engines) = Cluster::three_with_engines().await;
     cluster.propose(leader, commands("a", 20, 10)).await;
     cluster.agree(20).await;
@@ -86,10 +86,10 @@ async fn a_leader_whose_disk_fails_gives_way() {
     let group = cluster.nodes[&leader].group.clone();
     let term = group.leadership().term;
     let lost = group.propose(term, Bytes::from_static(b"b")).await.unwrap();
-    let lost = within("an answer", lost).await;
-    until("it leads no more", || !group.leadership().here).await;
-    until("it has stopped", || group.progress().stopped.is_some()).await;
-    let reason = "storage has failed and must be reopened: storage input/output failed: simulated";
+    let lost = within("a response", lost).await;
+    until("the leader steps down", || !group.leadership().here).await;
+    until("the replica stops", || group.progress().stopped.is_some()).await;
+    let reason = "storage has failed and must be reopened: storage I/O failed: simulated";
     assert_eq!(
         cluster.nodes[&leader].host.failure().as_deref(),
         Some(reason)
@@ -97,13 +97,13 @@ async fn a_leader_whose_disk_fails_gives_way() {
     cluster.stop(leader).await;
     let next = cluster.leader().await;
     let numbers = cluster.propose(next, commands("c", 1, 10)).await;
-    // The other two may have had it already.
+    // The other two replicas may already have received the failed command.
     assert!(
         numbers == [21] && lost.is_err() || numbers == [22],
         "{numbers:?}"
     );
     cluster.agree(numbers[0]).await;
-    // What was synced before is enough to come back.
+    // The previously synced data is enough to rejoin.
     let engine = Arc::new(engine.crash());
     cluster.start(leader, engine).await.unwrap();
     cluster.agree(numbers[0]).await;
@@ -111,7 +111,7 @@ async fn a_leader_whose_disk_fails_gives_way() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_replica_stays_stopped_and_keeps_its_data() {
+async fn corrupt_replica_stays_stopped_and_keeps_its_data() {
     let (mut cluster, leader) = Cluster::three().await;
     cluster.propose(leader, commands("a", 20, 10)).await;
     cluster.agree(20).await;
@@ -128,18 +128,18 @@ async fn a_damaged_replica_stays_stopped_and_keeps_its_data() {
     match cluster.start(away, engine.clone()).await {
         Err(HostError::InDoubt { group, .. }) => assert_eq!(group, GROUP),
         Err(other) => panic!("{other}"),
-        Ok(()) => panic!("the damage was not noticed"),
+        Ok(()) => panic!("the corruption was not detected"),
     }
     let kept = engine.get(Space::Log, &key).unwrap().unwrap();
-    assert_eq!(kept, record, "nothing is mended or removed");
+    assert_eq!(kept, record, "the record must not be repaired or removed");
     assert_eq!(cluster.propose(leader, commands("b", 1, 10)).await, [21]);
     cluster.agree(21).await;
     cluster.end().await;
 }
 
-/// The damage may be in the past, which is asked for and never applied: others have it whole.
+/// The corruption may be in history, which clients read but apply never does. Other replicas have it intact.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_finds_its_state_damaged_gives_way() {
+async fn leader_that_detects_state_corruption_is_replaced() {
     let (mut cluster, leader, engines) = Cluster::three_with_engines().await;
     cluster.propose(leader, commands("a", 20, 10)).await;
     let view = cluster.nodes[&leader].group.view().clone();
@@ -157,10 +157,14 @@ async fn a_leader_that_finds_its_state_damaged_gives_way() {
         .scan(Space::State, &range.start, &range.end, Direction::Reverse)
         .unwrap();
     let damage = std::iter::from_fn(|| scan.next().transpose()).find_map(Result::err);
-    assert!(damage.expect("it is there").is_corruption());
+    assert!(
+        damage
+            .expect("the scan reaches the corrupt key")
+            .is_corruption()
+    );
     let group = cluster.nodes[&leader].group.clone();
-    until("it leads no more", || !group.leadership().here).await;
-    until("it has stopped", || group.progress().stopped.is_some()).await;
+    until("the leader steps down", || !group.leadership().here).await;
+    until("the replica stops", || group.progress().stopped.is_some()).await;
     let reason = group.progress().stopped.unwrap();
     assert!(reason.starts_with("storage is corrupt: "), "{reason}");
     assert_eq!(cluster.nodes[&leader].host.failure(), None);
@@ -170,9 +174,9 @@ async fn a_leader_that_finds_its_state_damaged_gives_way() {
     cluster.end().await;
 }
 
-/// Its disk is slow, so that it still has much to write when it is to go.
+/// The replica's disk is slow, so it has many pending writes when it is wiped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_written_for_a_replica_that_was_wiped() {
+async fn wiped_replica_performs_no_further_writes() {
     let (mut cluster, leader, engines) = Cluster::three_with_engines().await;
     cluster.propose(leader, commands("a", 20, 10)).await;
     cluster.agree(20).await;
@@ -191,13 +195,13 @@ async fn nothing_is_written_for_a_replica_that_was_wiped() {
         let host = host.clone();
         async move { host.wipe(GROUP, replica(away)).await }
     });
-    until("the end to begin", || {
+    until("the wipe to begin", || {
         wiping.is_finished() || log.broken().is_some()
     })
     .await;
     engine.release_syncs();
-    within("the end", wiping).await.unwrap().unwrap();
-    // The writer works in order: what it had to write before is written when this replica has a leader.
+    within("the wipe", wiping).await.unwrap().unwrap();
+    // The writer runs in order, so all earlier writes are done once this new replica is elected.
     let other = host.start(GROUP + 1, 1, Box::new(Tape::new().0)).await;
     let other = other.unwrap();
     other.initialize([(1, away)].into()).await.unwrap();

@@ -1,4 +1,4 @@
-//! openraft's own suite for storages, over both engines, with two groups at a time in one engine.
+//! Runs openraft's storage test suite on both engines, with two groups concurrently in one engine.
 
 use std::io;
 use std::sync::Arc;
@@ -18,13 +18,13 @@ use crate::state::{
 };
 use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
-/// Each case gets the next group of the same engine.
+/// Gives each test case a new group in the same engine.
 struct Groups {
     rig: Rig,
     next: AtomicU32,
 }
 
-/// The source of a builder's groups; two builders share an engine.
+/// A store builder. Two builders share one engine.
 struct Builder(Arc<Groups>);
 
 impl StoreBuilder<TypeConfig, LogHandle, Ungated> for Builder {
@@ -47,8 +47,8 @@ impl StoreBuilder<TypeConfig, LogHandle, Ungated> for Builder {
     }
 }
 
-/// The adapter as the suite uses it: it applies what was never in a log, and hands the snapshot of
-/// one replica to another without a network.
+/// The adapter as the suite uses it: it applies entries that were never in a log, and passes snapshots between replicas
+/// without a network.
 struct Ungated {
     adapter: Adapter,
     log: Arc<Log>,
@@ -75,14 +75,14 @@ impl Ungated {
     }
 }
 
-/// The suite sends what it had built; openraft only asks how far it goes.
+/// A builder of full snapshots. The suite sends the snapshot that it built, whereas openraft uses only its position.
 struct Whole(Option<OpenraftSnapshot>);
 
 impl RaftSnapshotBuilder<TypeConfig> for Whole {
     type SnapshotData = StateSnapshot;
 
     async fn build_snapshot(&mut self) -> io::Result<OpenraftSnapshot> {
-        Ok(self.0.take().expect("it is built once"))
+        Ok(self.0.take().expect("the snapshot is built once"))
     }
 }
 
@@ -118,7 +118,7 @@ impl RaftStateMachine<TypeConfig> for Ungated {
         let staged = match snapshot {
             StateSnapshot::View(source) => self.copy(&source).map_err(io::Error::other)?,
             StateSnapshot::Staged(staged) => staged,
-            StateSnapshot::Named => unreachable!("the suite sends whole ones"),
+            StateSnapshot::Named => unreachable!("the suite sends only full snapshots"),
         };
         let staged = StateSnapshot::Staged(staged);
         self.adapter.install_snapshot(meta, staged).await
@@ -144,12 +144,12 @@ async fn two_at_a_time(engine: Arc<dyn Engine>) {
 }
 
 #[tokio::test]
-async fn in_memory() {
+async fn storage_suite_passes_on_the_memory_engine() {
     two_at_a_time(Arc::new(MemoryEngine::new())).await;
 }
 
 #[tokio::test]
-async fn in_rocksdb() {
+async fn storage_suite_passes_on_rocksdb() {
     let directory = tempfile::tempdir().unwrap();
     two_at_a_time(rocks(directory.path())).await;
 }

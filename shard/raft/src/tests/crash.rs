@@ -1,5 +1,5 @@
-//! A power cut at any point, keeping any prefix of what was not synced: what was acknowledged is
-//! there, and what is there is a state that the log was in.
+//! Power loss at any point, preserving any prefix of the unsynced writes: all acknowledged writes must survive, and the
+//! recovered log must equal one of its earlier states.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,17 +15,17 @@ use super::support::{Rig, append, contents, entry, settle, vote};
 use crate::log::{LogHandle, Marks};
 use crate::wire::{self, LogId};
 
-/// Steps of openraft with a log, and of a disk with what it is given.
+/// An operation on the log, or a scheduling step.
 #[derive(Debug, Clone)]
 enum Step {
     Append(u8),
     Vote,
-    /// A new leader's log differs before the last entries of this one: vote, truncate, append.
+    /// A new leader overwrites the last entries: vote, truncate, append.
     Overwrite(u8),
     Purge(i8),
-    /// The housekeeping: writes the synced mark.
+    /// Writes the synced mark, as the maintenance task does.
     Mark,
-    /// The writer gets a turn.
+    /// Lets the writer task run.
     Yield,
 }
 
@@ -40,7 +40,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A log as it should be.
+/// The expected state of a log.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Model {
     term: u64,
@@ -63,13 +63,13 @@ impl Model {
     }
 }
 
-/// Performs steps and notes all states that the log was asked to be in.
+/// Runs the steps and records every requested state of the log.
 struct Driver {
     log: LogHandle,
     marks: Arc<Marks>,
     model: Model,
     states: Arc<Mutex<Vec<Model>>>,
-    /// The last of the states that was acknowledged as durable.
+    /// The index of the last state that was acknowledged as durable.
     durable: Arc<AtomicUsize>,
 }
 
@@ -175,7 +175,7 @@ async fn found(log: &mut LogHandle) -> Model {
     }
 }
 
-/// Runs steps until the device has done `syncs` syncs; then the power is gone.
+/// Runs the steps until the device has completed `syncs` syncs, and then simulates a power loss.
 async fn cut(steps: Vec<Step>, syncs: usize, marks: &Path) {
     let engine = MemoryEngine::new();
     let rig = Rig::new(Arc::new(engine.clone()), Some(marks.to_owned()));
@@ -215,7 +215,7 @@ async fn cut(steps: Vec<Step>, syncs: usize, marks: &Path) {
         let engine = engine.crash_with(keep);
         let rig = Rig::new(Arc::new(engine), Some(marks.to_owned()));
         let log = rig.try_log(1).unwrap_or_else(|error| {
-            panic!("keeping {keep} of {unsynced}: the log is not opened: {error}")
+            panic!("keeping {keep} of {unsynced}: failed to open the log: {error}")
         });
         let found = found(&mut LogHandle(log)).await;
         assert!(
@@ -230,7 +230,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn acknowledged_entries_survive_a_power_cut(
+    fn acknowledged_entries_survive_a_power_loss(
         steps in prop::collection::vec(step(), 1..25),
         syncs in 0..20usize,
     ) {

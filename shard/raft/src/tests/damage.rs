@@ -1,5 +1,4 @@
-//! Faults that a replica notices when its log is opened: damaged, missing and foreign records, a
-//! lost tail.
+//! Faults that a replica detects when it opens its log: corrupt, missing and foreign records, and a lost tail.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +12,7 @@ use super::support::{Rig, append, contents, entry, rocks, vote, within};
 use crate::log::Marks;
 use crate::wire::LogId;
 
-/// A log of five entries.
+/// Appends five entries to a log.
 async fn five(rig: &Rig, group: u32) {
     let mut log = rig.log(group);
     let entries = (0..5).map(|index| entry(1, index, format!("{group} {index}").as_bytes()));
@@ -39,7 +38,7 @@ fn record(rig: &Rig, group: u32, index: u64) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn every_flipped_byte_is_noticed() {
+async fn every_flipped_byte_is_detected() {
     let rig = Rig::memory(&MemoryEngine::new());
     five(&rig, 1).await;
     for index in [0, 2, 4] {
@@ -60,7 +59,7 @@ async fn every_flipped_byte_is_noticed() {
 }
 
 #[tokio::test]
-async fn a_missing_moved_or_foreign_record_is_noticed() {
+async fn missing_moved_or_foreign_record_is_detected() {
     let rig = Rig::memory(&MemoryEngine::new());
     five(&rig, 1).await;
     five(&rig, 2).await;
@@ -68,7 +67,10 @@ async fn a_missing_moved_or_foreign_record_is_noticed() {
     remove(&rig, 1, 2);
     rig.doubt(1);
     put(&rig, 1, 2, record(&rig, 2, 2));
-    assert!(rig.doubt(1).contains("does not follow"), "another group's");
+    assert!(
+        rig.doubt(1).contains("does not follow"),
+        "a record of another group"
+    );
     put(&rig, 1, 2, one.clone());
     rig.doubt(1);
     put(&rig, 1, 2, two);
@@ -76,13 +78,13 @@ async fn a_missing_moved_or_foreign_record_is_noticed() {
     remove(&rig, 1, 0);
     assert!(
         rig.doubt(1).contains("does not follow"),
-        "the first is missing"
+        "the first record is missing"
     );
     rig.log(2);
 }
 
 #[tokio::test]
-async fn a_damaged_vote_or_purge_position_is_noticed() {
+async fn corrupt_vote_or_purge_position_is_detected() {
     let rig = Rig::memory(&MemoryEngine::new());
     for meta in [1, 2] {
         let group = u32::from(meta);
@@ -96,7 +98,7 @@ async fn a_damaged_vote_or_purge_position_is_noticed() {
 }
 
 #[tokio::test]
-async fn a_lost_tail_is_noticed_by_the_mark() {
+async fn lost_tail_is_detected_by_the_mark() {
     let directory = tempfile::tempdir().unwrap();
     let marks = Some(directory.path().join("SYNCED"));
     let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
@@ -121,9 +123,9 @@ async fn a_lost_tail_is_noticed_by_the_mark() {
     assert!(rig.doubt(1).contains("vote"));
 }
 
-/// RocksDB opens with what is before the damage and says nothing.
+/// RocksDB silently recovers only the data before the corruption.
 #[tokio::test]
-async fn a_write_ahead_log_that_lost_its_end_is_noticed_by_the_mark() {
+async fn truncated_wal_is_detected_by_the_mark() {
     let directory = tempfile::tempdir().unwrap();
     let (whole, marks) = (
         directory.path().join("whole"),
@@ -142,7 +144,7 @@ async fn a_write_ahead_log_that_lost_its_end_is_noticed_by_the_mark() {
         fs::write(copy.join(&wal), bytes).unwrap();
         Rig::new(rocks(&copy), Some(marks.clone())).doubt(1)
     };
-    // At the end of a record or not.
+    // The offsets may or may not fall on a record boundary.
     for number in 0..16 {
         let reason = doubt(number, &bytes[..bytes.len() * number / 16]);
         assert!(reason.contains("synced up to 4"), "{reason}");
@@ -185,7 +187,7 @@ async fn a_truncation_lowers_the_mark_before_the_log() {
     let mut log = rig.log(1);
     log.0.mark();
     rig.marks.write().unwrap();
-    // The process dies between the two.
+    // Simulate a crash between the mark write and the truncation.
     engine.fail_next_write(Error::Closed);
     let kept = LogId { term: 1, index: 1 };
     assert!(log.truncate_after(Some(kept.into())).await.is_err());
@@ -196,12 +198,12 @@ async fn a_truncation_lowers_the_mark_before_the_log() {
     assert_eq!(
         contents(&mut rig.log(1)).await.len(),
         5,
-        "lower is no doubt"
+        "a mark below the log is accepted"
     );
 }
 
 #[tokio::test]
-async fn entries_that_are_durable_after_they_were_truncated_raise_no_mark() {
+async fn entries_synced_after_truncation_do_not_raise_the_mark() {
     let engine = MemoryEngine::new();
     let rig = Rig::memory(&engine);
     five(&rig, 1).await;
@@ -209,7 +211,7 @@ async fn entries_that_are_durable_after_they_were_truncated_raise_no_mark() {
     engine.hold_syncs();
     let done = append(&mut log, vec![entry(1, 5, b"f"), entry(1, 6, b"g")]).await;
     let kept = LogId { term: 1, index: 2 };
-    // Written by the same batch or the one after; the sync of the append ends later in any case.
+    // The truncation is in the same batch or the next one. In either case, the append's sync completes later.
     let mut cut = log.clone();
     let cut = tokio::spawn(async move { cut.truncate_after(Some(kept.into())).await });
     super::support::settle().await;

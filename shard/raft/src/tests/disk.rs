@@ -1,4 +1,4 @@
-//! Replicas on bad disks: one that loses what it has confirmed, and some that take their time.
+//! Replicas on faulty disks: one that loses acknowledged writes, and slow ones.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use super::support_disk::BadDisk;
 use crate::log::Marks;
 use crate::{HostError, Options};
 
-/// The lost entries are younger than its mark. Under the same leader it stops, and stays so.
+/// The lost entries are newer than the mark. Under the same leader, the follower stops and stays stopped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_has_lost_the_end_of_its_log_stops() {
+async fn follower_that_lost_its_log_tail_stops() {
     let (mut cluster, leader, engines) = Cluster::three_with_engines().await;
     cluster.propose(leader, commands("a", 20, 10)).await;
     cluster.agree(20).await;
@@ -34,8 +34,8 @@ async fn a_follower_that_has_lost_the_end_of_its_log_stops() {
     cluster.start(away, engine.clone()).await.unwrap();
     let group = cluster.nodes[&away].group.clone();
     let confirmed = cluster.nodes[&leader].group.progress().last;
-    until("it has stopped", || group.progress().stopped.is_some()).await;
-    until("its mark to say so", || {
+    until("the replica stops", || group.progress().stopped.is_some()).await;
+    until("the mark includes the lost entry", || {
         let marks = Marks::open(Some(marks.clone())).unwrap();
         let mark = marks.get(GROUP, replica(away));
         let last = mark.and_then(|mark| mark.last);
@@ -46,20 +46,20 @@ async fn a_follower_that_has_lost_the_end_of_its_log_stops() {
     match cluster.start(away, engine).await {
         Err(HostError::InDoubt { group, .. }) => assert_eq!(group, GROUP),
         Err(other) => panic!("{other}"),
-        Ok(()) => panic!("it has started again"),
+        Ok(()) => panic!("the quarantined replica restarted"),
     }
-    // The leader has not even noticed.
+    // The leader is unaffected.
     assert_eq!(cluster.propose(leader, commands("c", 1, 10)).await, [41]);
     let leadership = cluster.nodes[&leader].group.leadership();
     assert!(leadership.here && leadership.term == term, "{leadership:?}");
     cluster.end().await;
 }
 
-/// Longer than a node's defaults give a leader, and a vote takes up to two of them.
+/// The sync latency, which exceeds the default leader lease. A vote takes up to two syncs.
 const SYNC: Duration = Duration::from_millis(800);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_slow_disks_of_three_slow_a_group_down_and_do_not_shut_it() {
+async fn group_stays_available_with_two_slow_disks_of_three() {
     let mut cluster = Cluster::new();
     cluster.options = Options::default();
     let mut disks: Vec<Arc<dyn Engine>> = vec![Arc::new(MemoryEngine::new())];
@@ -79,7 +79,7 @@ async fn two_slow_disks_of_three_slow_a_group_down_and_do_not_shut_it() {
         }
         let term = cluster.nodes[&leader].group.leadership().term;
         for _ in 0..5 {
-            // None is refused, or this panics.
+            // This panics if any proposal is rejected.
             cluster.propose(leader, commands("a", 10, 10)).await;
             count += 10;
         }

@@ -1,4 +1,4 @@
-//! States that aren't logged: what a crash takes from them is applied again from their logs.
+//! State writes bypass the WAL, so changes lost in a crash are reapplied from the Raft log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ fn stored(cluster: &Cluster, node: u32) -> u64 {
     })
 }
 
-/// All nodes lose power; they are down then.
+/// Simulates a power loss on all nodes and leaves them stopped.
 async fn lose_power(cluster: &mut Cluster, engines: &[MemoryEngine]) -> Vec<MemoryEngine> {
     let left = engines.iter().map(MemoryEngine::crash).collect();
     for node in 1..=3 {
@@ -31,9 +31,9 @@ async fn lose_power(cluster: &mut Cluster, engines: &[MemoryEngine]) -> Vec<Memo
     left
 }
 
-/// Logs are cut again and again, also when the last flush is long ago.
+/// The logs are purged repeatedly, including long after the last flush.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_keeps_what_its_state_has_not_flushed() {
+async fn log_retains_entries_that_the_state_has_not_flushed() {
     let (mut cluster, mut leader, mut engines) = Cluster::three_with_engines().await;
     let mut count = 0;
     for life in 1..=3 {
@@ -45,7 +45,7 @@ async fn a_log_keeps_what_its_state_has_not_flushed() {
                 node.group.trim_log(100 << 10, 20 << 10).await;
             }
         }
-        // Nothing of these is flushed.
+        // None of these commands is flushed.
         cluster.propose(leader, commands("b", 30, 10)).await;
         count += 30;
         cluster.agree(count).await;
@@ -58,13 +58,13 @@ async fn a_log_keeps_what_its_state_has_not_flushed() {
             let mut nodes = cluster.nodes.values();
             nodes.all(|node| node.group.log.purgeable(0).0 < 300 << 10)
         };
-        until("the logs to be cut", short).await;
+        until("the logs to be purged", short).await;
         cluster.propose(leader, commands("c", 20, 10)).await;
         count += 20;
         engines = lose_power(&mut cluster, &engines).await;
         for (node, engine) in (1..).zip(&engines) {
             cluster.start(node, Arc::new(engine.clone())).await.unwrap();
-            assert!(stored(&cluster, node) < count, "life {life}");
+            assert!(stored(&cluster, node) < count, "crash {life}");
         }
         leader = cluster.leader().await;
         cluster.agree(count).await;
@@ -72,16 +72,16 @@ async fn a_log_keeps_what_its_state_has_not_flushed() {
     cluster.end().await;
 }
 
-/// Followers gather what they write; who is confirmed as the leader has written all.
+/// Followers buffer state writes, but a confirmed leader has written them all.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_leader_has_in_its_engine_what_was_acknowledged() {
+async fn new_leader_has_all_acknowledged_writes_in_its_engine() {
     let (cluster, mut leader) = Cluster::three().await;
     for round in 1..=6 {
         cluster.propose(leader, commands("a", 10, 10)).await;
         assert_eq!(stored(&cluster, leader), 10 * round);
         let next = leader % 3 + 1;
         let group = &cluster.nodes[&next].group;
-        until("the next to have the log", || {
+        until("the next leader to catch up", || {
             let last = cluster.nodes[&leader].group.progress().last;
             group.progress().last == last
         })
@@ -95,9 +95,9 @@ async fn a_new_leader_has_in_its_engine_what_was_acknowledged() {
     cluster.end().await;
 }
 
-/// Entries that are known to be committed need no leader to be applied again.
+/// Entries known to be committed are reapplied without a leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_is_alone_goes_on_from_where_it_was() {
+async fn isolated_replica_reapplies_committed_entries_after_a_crash() {
     let directory = tempfile::tempdir().unwrap();
     let marks = |node: u32| directory.path().join(node.to_string());
     let mut cluster = Cluster::new();
@@ -119,14 +119,14 @@ async fn a_replica_that_is_alone_goes_on_from_where_it_was() {
     let left = lose_power(&mut cluster, &engines).await;
     cluster.marks = Some(marks(1));
     cluster.start(1, Arc::new(left[0].clone())).await.unwrap();
-    until("it to be written", || stored(&cluster, 1) == 50).await;
+    until("the state to be written", || stored(&cluster, 1) == 50).await;
     assert!(!cluster.nodes[&1].group.leadership().here);
     cluster.end().await;
 }
 
-/// A full disk has no room for a table, and needs what the log takes.
+/// A full disk has no space for a flush, and needs the space that the log uses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_is_cut_up_to_the_last_flush_if_no_other_succeeds() {
+async fn log_is_purged_up_to_the_last_flush_when_flushes_fail() {
     let (cluster, leader, engines) = Cluster::three_with_engines().await;
     cluster.propose(leader, commands("a", 50, 10_000)).await;
     cluster.agree(50).await;
@@ -134,7 +134,7 @@ async fn a_log_is_cut_up_to_the_last_flush_if_no_other_succeeds() {
     engine.flush().unwrap();
     cluster.propose(leader, commands("b", 1, 100_000)).await;
     let log = &cluster.nodes[&leader].group.log;
-    within("the log to be cut", async {
+    within("the log to be purged", async {
         while log.purgeable(0).0 > 200 << 10 {
             let context = "simulated".to_owned();
             engine.fail_next_flush(Error::NoSpace { context });
@@ -146,15 +146,15 @@ async fn a_log_is_cut_up_to_the_last_flush_if_no_other_succeeds() {
     cluster.end().await;
 }
 
-/// The state is lost or not: what the log no longer has can't be applied again, and is nothing to pass over.
+/// Purged entries cannot be reapplied to a state that has lost them, and must not be skipped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_state_that_ends_before_its_log_begins_is_refused() {
+async fn state_that_ends_before_its_log_begins_is_rejected() {
     let (mut cluster, leader, _) = Cluster::three_with_engines().await;
     cluster.propose(leader, commands("a", 50, 10_000)).await;
     cluster.agree(50).await;
     let behind = leader % 3 + 1;
     let group = cluster.nodes[&behind].group.clone();
-    within("the log to be cut", async {
+    within("the log to be purged", async {
         while group.log.purgeable(0).0 > 200 << 10 {
             group.trim_log(1, 0).await;
             tokio::time::sleep(Duration::from_millis(5)).await;

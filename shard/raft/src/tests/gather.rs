@@ -1,4 +1,4 @@
-//! Writes that a follower holds back, and from whom.
+//! Tests of state write buffering on followers.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use super::support::{Rig, Tape, Taped, entry};
 use crate::state::{Adapter, StateView};
 
-/// A replica's state machine; nobody waits for replies.
+/// A follower's state machine, with no proposer waiting for replies.
 struct Follower {
     adapter: Adapter,
     engine: MemoryEngine,
@@ -41,7 +41,7 @@ impl Follower {
         }
     }
 
-    /// Applies entries; the last index that readers see then.
+    /// Applies entries, and returns the last index visible to readers.
     async fn apply(&mut self, indexes: RangeInclusive<u64>) -> io::Result<u64> {
         let entries = indexes.map(|index| Ok((entry(1, index, b"a"), None)));
         self.adapter.apply(stream::iter(entries)).await?;
@@ -50,7 +50,7 @@ impl Follower {
 }
 
 #[tokio::test]
-async fn what_a_reader_waits_for_is_not_held_back() {
+async fn awaited_entries_are_not_buffered() {
     let mut follower = Follower::new();
     assert_eq!(follower.apply(1..=3).await.unwrap(), 0);
     follower.view.hurry(5);
@@ -59,9 +59,10 @@ async fn what_a_reader_waits_for_is_not_held_back() {
     assert_eq!(follower.apply(6..=6).await.unwrap(), 5);
 }
 
-/// The machine has applied it, and the engine has refused it: who got that state would take it for a later one.
+/// The state machine applied the entries but the engine rejected the write, so a snapshot would claim a later position
+/// than its data.
 #[tokio::test]
-async fn a_state_that_could_not_be_written_is_shown_to_nobody() {
+async fn failed_state_write_prevents_snapshots_and_applies() {
     let mut follower = Follower::new();
     follower.apply(1..=3).await.unwrap();
     follower.engine.fail_next_write(Error::Closed);

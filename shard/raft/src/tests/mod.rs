@@ -1,4 +1,4 @@
-//! Tests of the parts that openraft drives, and of whole groups over loopback sockets.
+//! Tests of the components that openraft drives, and of whole groups over loopback sockets.
 
 mod apply_ahead;
 mod bytes;

@@ -1,4 +1,4 @@
-//! Storage ids: never used twice, swept when nothing points to them.
+//! Storage ids are never reused, and unreferenced ones are removed.
 
 use std::sync::Arc;
 
@@ -44,7 +44,7 @@ fn open(engine: &MemoryEngine) -> Places {
 }
 
 #[test]
-fn storage_that_nothing_points_to_is_swept_at_open() {
+fn unreferenced_storage_is_removed_at_open() {
     let engine = MemoryEngine::new();
     let places = open(&engine);
     let one = places.of(1, 1).unwrap();
@@ -86,7 +86,7 @@ fn a_wiped_replica_leaves_nothing_and_gets_new_ids() {
 }
 
 #[test]
-fn ids_of_a_crash_that_forgot_them_hold_nothing() {
+fn ids_reallocated_after_a_crash_hold_no_data() {
     let engine = MemoryEngine::new();
     let places = open(&engine);
     for keep in 0..6 {
@@ -101,7 +101,7 @@ fn ids_of_a_crash_that_forgot_them_hold_nothing() {
 }
 
 #[test]
-fn a_staged_state_goes_unless_it_is_kept() {
+fn staged_state_is_removed_unless_kept() {
     let engine = MemoryEngine::new();
     let places = open(&engine);
     let shared: Arc<dyn Engine> = Arc::new(engine.clone());

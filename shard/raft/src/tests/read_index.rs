@@ -1,4 +1,4 @@
-//! The leader that a replica supports, and the sense that a leader makes of the answers.
+//! Tests of which leader a replica supports, and how a leader evaluates the responses.
 
 use caucus_engine::memory::MemoryEngine;
 use openraft::storage::RaftLogStorage;
@@ -46,9 +46,9 @@ async fn a_vote_counts_before_it_is_durable() {
     assert_eq!(supported(&rig.log(1)), [false, false, true, true]);
 }
 
-/// The followers' logs have saved a vote for another; nobody has told the leader yet.
+/// The followers have persisted votes for other candidates, but the leader does not know yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_was_outvoted_confirms_nothing() {
+async fn outvoted_leader_cannot_confirm() {
     let (cluster, leader) = Cluster::three().await;
     cluster.propose(leader, commands("a", 10, 1)).await;
     cluster.agree(10).await;
@@ -60,18 +60,21 @@ async fn a_leader_that_was_outvoted_confirms_nothing() {
         log.save_vote(&vote).await.unwrap();
     };
     promise(leader % 3 + 1).await;
-    // One vote makes no other leader.
+    // One vote is not enough to elect another leader.
     let confirmed = within("a confirmation", group.confirm()).await.unwrap();
     assert_eq!(confirmed.term, term);
     promise((leader + 1) % 3 + 1).await;
     let refused = within("a refusal", group.confirm()).await;
     assert_eq!(refused, Err(ConfirmError::NotLeader { leader: None }));
-    assert!(group.leadership().here, "it doesn't know");
+    assert!(
+        group.leadership().here,
+        "the leader does not know that it was outvoted"
+    );
     cluster.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_word_of_a_voter_is_a_round_until_one_of_the_two_votes_again() {
+async fn follower_backing_replaces_a_round_until_either_replica_votes_again() {
     let (cluster, leader) = Cluster::three().await;
     cluster.propose(leader, commands("a", 10, 1)).await;
     cluster.agree(10).await;
@@ -80,14 +83,20 @@ async fn the_word_of_a_voter_is_a_round_until_one_of_the_two_votes_again() {
     let follower = &cluster.nodes[&(leader % 3 + 1)].group;
     let mut led = follower.watch_leadership();
     let knows = led.wait_for(|led| led.leader == Some(leader));
-    within("its leader", knows).await.unwrap();
+    within("the follower to learn its leader", knows)
+        .await
+        .unwrap();
     let backing = follower.backing().unwrap();
     assert_eq!(group.confirm_by(backing), Some(confirmed));
     assert_eq!(group.backing(), None);
     for replica in [group.replica(), 999] {
         let alone = Backing { replica, ..backing };
         assert_eq!(group.confirm_by(alone), None, "{replica}");
-        assert_eq!(follower.confirm_by(alone), None, "it doesn't lead");
+        assert_eq!(
+            follower.confirm_by(alone),
+            None,
+            "a follower cannot confirm"
+        );
     }
     let vote = vote_for(confirmed.term + 1, replica((leader + 1) % 3 + 1));
     LogHandle(follower.log.clone())

@@ -1,4 +1,4 @@
-//! Reading a log whose older part is only in the engine, and knowing how long it is.
+//! Tests of reads from a log whose older entries are only in the engine, and of its size accounting.
 
 use caucus_engine::memory::MemoryEngine;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
@@ -21,7 +21,7 @@ async fn filled(rig: &Rig, entries: u64, bytes: usize) -> LogHandle {
 }
 
 #[tokio::test]
-async fn entries_that_left_the_cache_are_read_from_the_engine() {
+async fn evicted_entries_are_read_from_the_engine() {
     let mut rig = Rig::memory(&MemoryEngine::new());
     for tail_bytes_max in [0, 500, 1 << 20] {
         rig.tail_bytes_max = tail_bytes_max;
@@ -51,7 +51,7 @@ async fn entries_that_left_the_cache_are_read_from_the_engine() {
 async fn a_limited_read_is_never_empty() {
     let mut rig = Rig::memory(&MemoryEngine::new());
     rig.tail_bytes_max = 0;
-    // One entry is larger than a read.
+    // One entry exceeds the read limit.
     let mut log = filled(&rig, 3, 2 << 20).await;
     for start in 0..3 {
         let read = log.limited_get_log_entries(start, 3).await.unwrap();
@@ -60,7 +60,7 @@ async fn a_limited_read_is_never_empty() {
 }
 
 #[tokio::test]
-async fn entries_that_are_not_written_are_read_from_the_cache() {
+async fn unwritten_entries_are_read_from_the_cache() {
     let engine = MemoryEngine::new();
     let mut rig = Rig::memory(&engine);
     rig.tail_bytes_max = 0;
@@ -78,7 +78,7 @@ async fn entries_that_are_not_written_are_read_from_the_cache() {
 }
 
 #[tokio::test]
-async fn an_entry_counts_as_written_only_when_it_is() {
+async fn queued_entry_does_not_count_as_written() {
     let engine = MemoryEngine::new();
     let rig = Rig::memory(&engine);
     let (mut log, mut other) = (rig.log(1), rig.log(2));
@@ -97,13 +97,13 @@ async fn an_entry_counts_as_written_only_when_it_is() {
 }
 
 #[tokio::test]
-async fn a_purge_leaves_about_the_bytes_asked_for() {
+async fn purge_retains_about_the_requested_bytes() {
     let rig = Rig::memory(&MemoryEngine::new());
     let mut log = filled(&rig, 400, 4096).await;
     let (length, cut) = log.0.purgeable(512 << 10);
     assert!((1_500_000..1_800_000).contains(&length), "{length}");
     let cut = cut.unwrap();
-    // Noted every 64 KiB.
+    // Milestones are 64 KiB apart.
     assert!((250..=272).contains(&cut), "{cut}");
     let upto = LogId {
         term: 1,
@@ -120,7 +120,7 @@ async fn a_purge_leaves_about_the_bytes_asked_for() {
 }
 
 #[tokio::test]
-async fn a_purge_beyond_the_end_begins_anew() {
+async fn purge_beyond_the_end_restarts_the_log() {
     let engine = MemoryEngine::new();
     let rig = Rig::memory(&engine);
     let mut log = filled(&rig, 5, 10).await;
@@ -128,7 +128,7 @@ async fn a_purge_beyond_the_end_begins_anew() {
     log.purge(upto.into()).await.unwrap();
     within("written", log.0.wait_written(80)).await.unwrap();
     let done = append(&mut log, vec![entry(3, 81, b"next")]).await;
-    within("the next", done).await.unwrap();
+    within("the next append", done).await.unwrap();
     let rig = Rig::memory(&engine.crash());
     let mut log = rig.log(1);
     assert_eq!(contents(&mut log).await, [(3, 81, "next".into())]);

@@ -1,4 +1,4 @@
-//! Replicas that the log doesn't reach: they get the state as a stream of chunks.
+//! Tests of replicas that are too far behind the log and receive a snapshot.
 
 use std::sync::Arc;
 
@@ -8,13 +8,13 @@ use caucus_engine::{Engine, Space, keys};
 use super::support::{rocks, until};
 use super::support_cluster::{Cluster, GROUP, commands, replica};
 
-/// Cuts a node's log down to a few entries.
+/// Purges a node's log down to a few entries.
 async fn trim(cluster: &Cluster, node: u32) {
     let group = &cluster.nodes[&node].group;
     let (before, cut) = group.log.purgeable(100 << 10);
     assert!(before > 300 << 10 && cut.is_some());
     let short = async {
-        // Two rounds: the first names a snapshot, a later one purges what it covers.
+        // This takes two rounds: the first records a snapshot, and a later one purges the entries that it covers.
         while group.log.purgeable(0).0 > 250 << 10 {
             group.trim_log(200 << 10, 100 << 10).await;
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
@@ -34,9 +34,9 @@ fn storage_ids(engine: &Arc<dyn Engine>, upto: keys::StorageId) -> Vec<keys::Sto
     (1..upto).filter(used).collect()
 }
 
-/// Each look finds more new entries than may be kept, and so the cut behind what the last snapshot covers.
+/// Each round finds more new entries than may be kept, so the purge point is always beyond the last snapshot.
 #[tokio::test]
-async fn a_log_that_grows_faster_than_it_is_looked_at_is_cut_too() {
+async fn fast_growing_log_is_still_purged() {
     const ROUNDS: usize = 20;
     let (cluster, leader) = Cluster::three().await;
     for round in 1..=ROUNDS {
@@ -54,10 +54,10 @@ async fn a_log_that_grows_faster_than_it_is_looked_at_is_cut_too() {
     super::support::within("a purge", short).await;
 }
 
-/// Entries behind a state that is being sent are kept until it has arrived: a busy group would have to send it the next
-/// one, and so on.
+/// The entries after a snapshot are retained until its transfer ends. Otherwise a busy group would have to send
+/// snapshots repeatedly.
 #[tokio::test]
-async fn a_log_is_kept_behind_a_state_that_is_sent() {
+async fn entries_after_a_snapshot_in_transfer_are_retained() {
     let (cluster, leader) = Cluster::three().await;
     let group = &cluster.nodes[&leader].group;
     let sending = group.log.needed.behind(10);
@@ -75,7 +75,7 @@ async fn a_log_is_kept_behind_a_state_that_is_sent() {
     }
     assert!(group.log.purgeable(0).0 > 900 << 10);
     sending.set_sent_bytes(0);
-    // Not for ever: a log of so many times its limit is cut.
+    // Retention is bounded: a log that exceeds a multiple of its limit is purged.
     super::support::within("a purge", async {
         while group.log.purgeable(0).0 > 500 << 10 {
             group.trim_log(50 << 10, 25 << 10).await;
@@ -89,7 +89,7 @@ async fn a_log_is_kept_behind_a_state_that_is_sent() {
 
 async fn a_new_replica(engines: [Arc<dyn Engine>; 3]) {
     let mut cluster = Cluster::new();
-    // So that the state needs some hundred of them.
+    // Use small chunks, so that the snapshot needs hundreds of them.
     cluster.options.snapshot_chunk_bytes = 4 << 10;
     let [one, two, three] = engines;
     cluster.start(1, one).await.unwrap();
@@ -105,22 +105,25 @@ async fn a_new_replica(engines: [Arc<dyn Engine>; 3]) {
     cluster.propose(leader, commands("b", 100, 10)).await;
     let state = cluster.agree(1100).await;
     let storage = cluster.nodes[&3].group.view().storage();
-    assert_ne!(storage, first, "it came as a snapshot");
+    assert_ne!(storage, first, "the state arrived as a snapshot");
     assert_eq!(
         storage_ids(&three, storage + 10),
         [storage],
-        "nothing else is left"
+        "no other storage remains"
     );
     let key = |index: u64| keys::current(storage, 0, &index.to_be_bytes());
     let some = three.get(Space::State, &key(state.index)).unwrap();
     assert!(some.is_some());
-    // It goes on as any other, over a restart and as a leader.
+    // The replica then works normally, across a restart and as the leader.
     let engine = cluster.stop(3).await;
     cluster.propose(leader, commands("c", 10, 10)).await;
     cluster.start(3, engine).await.unwrap();
     cluster.agree(1110).await;
     cluster.transfer(leader, 3).await;
-    until("it leads", || cluster.nodes[&3].group.leadership().here).await;
+    until("node 3 becomes the leader", || {
+        cluster.nodes[&3].group.leadership().here
+    })
+    .await;
     assert_eq!(cluster.leader().await, 3);
     assert_eq!(cluster.propose(3, commands("d", 1, 10)).await, [1111]);
     cluster.agree(1111).await;
@@ -128,20 +131,20 @@ async fn a_new_replica(engines: [Arc<dyn Engine>; 3]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_replica_in_memory() {
+async fn new_replica_receives_a_snapshot_on_the_memory_engine() {
     let engine = || -> Arc<dyn Engine> { Arc::new(MemoryEngine::new()) };
     a_new_replica([engine(), engine(), engine()]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_replica_in_rocksdb() {
+async fn new_replica_receives_a_snapshot_on_rocksdb() {
     let directory = tempfile::tempdir().unwrap();
     let engine = |node: &str| rocks(&directory.path().join(node));
     a_new_replica([engine("1"), engine("2"), engine("3")]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_lags() {
+async fn lagging_replica_receives_a_snapshot() {
     let (mut cluster, leader) = Cluster::three().await;
     cluster.propose(leader, commands("a", 50, 10)).await;
     cluster.agree(50).await;
@@ -157,7 +160,7 @@ async fn a_replica_that_lags() {
     cluster.agree(550).await;
     let node = &cluster.nodes[&away];
     assert_ne!(node.group.view().storage(), before);
-    // Its old state is gone with the pointer to it.
+    // The old state is removed together with its pointer.
     let used = storage_ids(&engine, node.group.view().storage() + 10);
     assert_eq!(used, [node.group.view().storage()]);
     assert_eq!(node.host.stored(), [(GROUP, replica(away))]);

@@ -1,4 +1,4 @@
-//! Replicas on nodes that are short of disk space, and the reasons of replicas that stop.
+//! Tests of replicas on nodes that are short of disk space, and of the stop reasons that replicas report.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ async fn a_leader_short_of_space_transfers_its_leadership_while_a_quorum_has_roo
     let group = &cluster.nodes[&next].group;
     until("the report", || group.space().short_nodes == [low]).await;
     assert_eq!(group.space().quorum, SpaceState::Ok);
-    let last = group.heirs().pop().expect("there are two");
+    let last = group.heirs().pop().expect("there are two transfer targets");
     assert_eq!((last.node, last.space), (low, SpaceState::Low));
 
     // Without a quorum with room, the leader reports both nodes.
@@ -37,7 +37,10 @@ async fn a_leader_short_of_space_transfers_its_leadership_while_a_quorum_has_roo
     .await;
     assert_eq!(group.space().short_nodes, [low.min(third), low.max(third)]);
     set(low, SpaceState::Ok);
-    until("room again", || group.space().quorum == SpaceState::Ok).await;
+    until("space to be available again", || {
+        group.space().quorum == SpaceState::Ok
+    })
+    .await;
     cluster.end().await;
 }
 

@@ -1,5 +1,4 @@
-//! Things that the tests share: a log with nothing around it, a state machine that records, bounded
-//! waits.
+//! Shared test helpers: a standalone log, a recording state machine, and bounded waits.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -21,25 +20,25 @@ use crate::state::{Places, Position, StateMachine, StateView, Txn};
 use crate::types::{Entry, EntryPayload, Payload, TypeConfig, Vote};
 use crate::wire::LogId;
 
-/// Longer than anything here takes on a busy machine.
+/// A timeout longer than any test step takes on a busy machine.
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 
-// openraft's suite wants this.
+// openraft's suite requires this.
 impl fmt::Debug for Reply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Reply")
     }
 }
 
-/// Waits, but not for ever.
+/// Awaits a future, and panics on timeout.
 pub(super) async fn within<F: Future>(what: &str, future: F) -> F::Output {
     match tokio::time::timeout(PATIENCE, future).await {
         Ok(output) => output,
-        Err(_) => panic!("this took too long: {what}"),
+        Err(_) => panic!("timed out waiting for: {what}"),
     }
 }
 
-/// Waits until `holds`, looked at often: for what can't be watched.
+/// Polls until `holds` is true, for conditions that have no notification.
 pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     within(what, async {
         while !holds() {
@@ -49,7 +48,7 @@ pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     .await;
 }
 
-/// Lets the tasks of a single-threaded runtime run until they wait for something.
+/// Lets the tasks of a single-threaded runtime run until they block.
 pub(super) async fn settle() {
     for _ in 0..100 {
         tokio::task::yield_now().await;
@@ -81,7 +80,7 @@ pub(super) fn rocks(path: &Path) -> Arc<dyn Engine> {
     Arc::new(RocksEngine::open(path, options).unwrap())
 }
 
-/// Logs over one engine, as a host has them.
+/// A fixture with logs in one engine, as in a host.
 pub(super) struct Rig {
     pub(super) engine: Arc<dyn Engine>,
     pub(super) writer: Writer,
@@ -122,22 +121,24 @@ impl Rig {
         LogHandle(self.try_log(group).unwrap())
     }
 
-    /// The storage of a group's log.
+    /// Returns the storage id of a group's log.
     pub(super) fn storage(&self, group: u32) -> keys::StorageId {
         self.places.of(group, 1).unwrap().log
     }
 
-    /// The reason why a log is not opened.
+    /// Returns the reason why a log is quarantined at open.
     pub(super) fn doubt(&self, group: u32) -> String {
         match self.try_log(group) {
             Err(OpenError::InDoubt(reason)) => reason,
-            Err(OpenError::Engine(error)) => panic!("not in doubt but broken: {error}"),
-            Ok(_) => panic!("the damage was not noticed"),
+            Err(OpenError::Engine(error)) => {
+                panic!("expected a quarantine but got an engine error: {error}")
+            }
+            Ok(_) => panic!("the corruption was not detected"),
         }
     }
 }
 
-/// The answer to an append: when it is durable.
+/// A future that completes when an append is durable.
 pub(super) type Flushed = std::pin::Pin<Box<dyn Future<Output = std::io::Result<()>> + Send>>;
 
 pub(super) async fn append(log: &mut LogHandle, entries: Vec<Entry>) -> Flushed {
@@ -163,19 +164,19 @@ pub(super) fn described(entry: &Entry) -> (u64, u64, Bytes) {
     (id.term, id.index, command)
 }
 
-/// The records of a [`Tape`].
+/// The summary of the commands that a [`Tape`] has applied.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Taped {
     pub(super) index: u64,
     pub(super) count: u64,
-    /// Over all commands, in order.
+    /// The hash of all commands in order.
     pub(super) hash: u64,
 }
 
-/// `record` of [`keys::meta`]: count and hash.
+/// The [`keys::meta`] record of the count and hash.
 pub(super) const META_TAPED: u8 = 16;
 
-/// A state machine that keeps each command, their number and a hash of them all.
+/// A state machine that stores each command, their count and their hash.
 pub(super) struct Tape {
     taped: Taped,
     published: watch::Sender<Taped>,

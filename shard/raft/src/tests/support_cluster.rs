@@ -1,4 +1,4 @@
-//! Nodes of one process over loopback sockets, each with one replica of one group.
+//! In-process nodes connected over loopback sockets, each with one replica of one group.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ use crate::{Directory, Group, Host, HostError, HostParts, Options};
 pub(super) const GROUP: u32 = 1;
 const NAME: &str = "raft-tests";
 
-/// The addresses of the nodes now; a node that starts again gets another port.
+/// The current node addresses. A restarted node gets a new port.
 #[derive(Default)]
 struct Addrs(Mutex<HashMap<u32, String>>);
 
@@ -43,7 +43,7 @@ pub(super) struct Cluster {
     addrs: Arc<Addrs>,
     pub(super) nodes: BTreeMap<u32, Node>,
     pub(super) options: Options,
-    /// The synced marks of the nodes that start, if they have any.
+    /// The synced mark file for nodes started from now on, if any.
     pub(super) marks: Option<PathBuf>,
 }
 
@@ -54,7 +54,7 @@ pub(super) fn replica(node: u32) -> u64 {
 fn options() -> Options {
     Options {
         heartbeat_interval_ms: 100,
-        // A disk that many tests use may stand still for longer than a node's defaults allow.
+        // A disk shared by many tests may stall for longer than the default timeouts allow.
         election_timeout_ms_min: 2000,
         election_timeout_ms_max: 2400,
         ..Options::default()
@@ -71,13 +71,13 @@ impl Cluster {
         }
     }
 
-    /// Three nodes in memory that have a leader.
+    /// Starts three in-memory nodes and waits for a leader.
     pub(super) async fn three() -> (Cluster, u32) {
         let (cluster, leader, _) = Cluster::three_with_engines().await;
         (cluster, leader)
     }
 
-    /// The same, with the engines in the order of the nodes, for faults.
+    /// Like `three`, and also returns the engines in node order for fault injection.
     pub(super) async fn three_with_engines() -> (Cluster, u32, Vec<MemoryEngine>) {
         let mut cluster = Cluster::new();
         let engines: Vec<_> = (1..=3).map(|_| MemoryEngine::new()).collect();
@@ -89,7 +89,7 @@ impl Cluster {
         (cluster, leader, engines)
     }
 
-    /// Names nodes 1 to 3 the members of the group.
+    /// Initializes the group with nodes 1 to 3 as its members.
     pub(super) async fn initialize(&self) {
         let members = (1..=3).map(|node| (replica(node), node)).collect();
         let first = &self.nodes[&1].group;
@@ -135,13 +135,13 @@ impl Cluster {
         Ok(())
     }
 
-    /// Asks the leader to let another node lead.
+    /// Starts a leadership transfer to another node.
     pub(super) async fn transfer(&self, leader: u32, to: u32) {
         let asked = self.nodes[&leader].group.hand_over(replica(to)).await;
         asked.unwrap();
     }
 
-    /// Stops a node; gives back its engine.
+    /// Stops a node and returns its engine.
     pub(super) async fn stop(&mut self, node: u32) -> Arc<dyn Engine> {
         self.addrs.0.lock().unwrap().remove(&node);
         let stopped = self.nodes.remove(&node).unwrap();
@@ -158,7 +158,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until the running nodes agree on who of them leads.
+    /// Waits until the running nodes agree on a leader, and returns it.
     pub(super) async fn leader(&self) -> u32 {
         let agreed = || {
             let all = self
@@ -172,15 +172,16 @@ impl Cluster {
             all.iter().all(|(_, seen)| same(seen)).then_some(leader)
         };
         until("an election", || agreed().is_some()).await;
-        let leader = agreed().unwrap_or_else(|| panic!("leadership changed at once"));
-        // A new leader takes no command until a majority has answered it.
+        let leader =
+            agreed().unwrap_or_else(|| panic!("leadership changed immediately after the election"));
+        // A new leader accepts no command until a quorum has acknowledged it.
         let group = &self.nodes[&leader].group;
         let confirmed = async { while group.confirm().await.is_err() {} };
-        within("the leader's first majority", confirmed).await;
+        within("the leader's first quorum", confirmed).await;
         leader
     }
 
-    /// Proposes commands, all under way at the same time; the replies' numbers.
+    /// Proposes the commands concurrently, and returns the numbers in their replies.
     pub(super) async fn propose(&self, leader: u32, commands: Vec<Vec<u8>>) -> Vec<u64> {
         let group = &self.nodes[&leader].group;
         let term = group.leadership().term;
@@ -197,8 +198,7 @@ impl Cluster {
         numbers
     }
 
-    /// Waits until all running nodes have applied `count` commands, and checks that they are the
-    /// same.
+    /// Waits until all running nodes have applied `count` commands, and checks that their states match.
     pub(super) async fn agree(&self, count: u64) -> Taped {
         let all = || -> Vec<Taped> {
             let all = self.nodes.values().map(|node| *node.taped.borrow());
@@ -217,7 +217,7 @@ impl Cluster {
     }
 }
 
-/// `count` different commands of some length.
+/// Returns `count` distinct commands, each padded with `bytes` bytes.
 pub(super) fn commands(tag: &str, count: usize, bytes: usize) -> Vec<Vec<u8>> {
     let command = |number| format!("{tag} {number} {}", "x".repeat(bytes)).into_bytes();
     (0..count).map(command).collect()

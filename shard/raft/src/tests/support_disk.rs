@@ -1,4 +1,4 @@
-//! An engine in memory on a bad disk.
+//! An in-memory engine that simulates a faulty disk.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,12 +13,12 @@ use tokio::sync::mpsc;
 
 pub(super) struct BadDisk {
     engine: MemoryEngine,
-    /// Of a slow disk: what waits for it.
+    /// The queue of pending syncs, for a slow disk.
     syncs: Option<mpsc::UnboundedSender<SyncDone>>,
 }
 
 impl BadDisk {
-    /// It says that all is on it, and has nothing of what comes from now on.
+    /// Creates a disk that acknowledges syncs and flushes without making anything durable.
     pub(super) fn lying(engine: &MemoryEngine) -> Arc<BadDisk> {
         let engine = engine.clone();
         Arc::new(BadDisk {
@@ -27,7 +27,7 @@ impl BadDisk {
         })
     }
 
-    /// One sync takes so long; who comes meanwhile waits for the next.
+    /// Creates a disk on which each sync lasts `takes`. Requests that arrive during a sync wait for the next.
     pub(super) fn slow(engine: &MemoryEngine, takes: Duration) -> Arc<BadDisk> {
         let (syncs, waiting) = mpsc::unbounded_channel();
         tokio::spawn(turn(engine.clone(), takes, waiting));
@@ -39,7 +39,7 @@ impl BadDisk {
     }
 }
 
-/// The device of a slow disk.
+/// Runs the simulated device of a slow disk.
 async fn turn(
     engine: MemoryEngine,
     takes: Duration,
@@ -79,7 +79,7 @@ impl Engine for BadDisk {
 
     fn sync(&self, done: SyncDone) {
         match &self.syncs {
-            // The device is gone only with the runtime.
+            // The device task ends only with the runtime.
             Some(syncs) => _ = syncs.send(done),
             None => done(Ok(())),
         }

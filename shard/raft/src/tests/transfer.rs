@@ -1,4 +1,4 @@
-//! Leads that are handed over on purpose.
+//! Tests of graceful leadership transfer.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use super::support::{PATIENCE, within};
 use super::support_cluster::{Cluster, commands, replica};
 use crate::{Group, ProposeError, TransferError};
 
-/// Proposes in the term in which the group is led here until it isn't; how many came through.
+/// Proposes commands in the current term until the replica is no longer the leader, and returns the number committed.
 async fn propose_on(group: &Group, is_over: &AtomicBool) -> u64 {
     let term = group.leadership().term;
     let mut done = 0;
@@ -22,7 +22,7 @@ async fn propose_on(group: &Group, is_over: &AtomicBool) -> u64 {
         match answer.await {
             Ok(_) => done += 1,
             Err(ProposeError::NotLeader { .. }) => break,
-            // Nobody could say whether it was executed.
+            // Any other error would leave the outcome unknown.
             Err(error) => panic!("after {done} commands: {error}"),
         }
     }
@@ -30,7 +30,7 @@ async fn propose_on(group: &Group, is_over: &AtomicBool) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lead_is_given_up_without_a_lost_command() {
+async fn leadership_transfer_loses_no_command() {
     let (cluster, leader) = Cluster::three().await;
     let old = &cluster.nodes[&leader];
     let is_over = AtomicBool::new(false);
@@ -50,13 +50,13 @@ async fn a_lead_is_given_up_without_a_lost_command() {
     let done: u64 = done.iter().sum();
     assert_eq!(cluster.propose(next, commands("b", 1, 1)).await, [done + 1]);
     cluster.agree(done + 1).await;
-    // It stands for no election any more, but may be asked to lead.
+    // The replica no longer campaigns, but can still be a transfer target.
     assert!(old.group.stands_aside());
     cluster.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_that_lacks_entries_is_not_made_leader() {
+async fn transfer_to_a_lagging_voter_is_rejected() {
     let (mut cluster, leader) = Cluster::three().await;
     let away = leader % 3 + 1;
     cluster.stop(away).await;
@@ -68,7 +68,7 @@ async fn a_voter_that_lacks_entries_is_not_made_leader() {
     assert_eq!(
         heirs,
         [replica(there), replica(away)],
-        "who has all comes first"
+        "the caught-up voter comes first"
     );
     let limit = Duration::from_secs(1);
     for (to, why) in [
@@ -76,13 +76,13 @@ async fn a_voter_that_lacks_entries_is_not_made_leader() {
         (group.replica(), TransferError::NoVoter),
         (7, TransferError::NoVoter),
     ] {
-        let handed = within("an answer", group.transfer_lead(to, limit)).await;
+        let handed = within("a response", group.transfer_lead(to, limit)).await;
         assert_eq!(handed, Err(why));
     }
     assert_eq!(cluster.propose(leader, commands("b", 1, 1)).await, [2001]);
-    assert_eq!(group.leadership().term, term, "it led all the time");
+    assert_eq!(group.leadership().term, term, "the leader did not change");
     let follower = &cluster.nodes[&there].group;
-    let handed = within("an answer", follower.transfer_lead(replica(leader), limit)).await;
+    let handed = within("a response", follower.transfer_lead(replica(leader), limit)).await;
     assert_eq!(handed, Err(TransferError::NotLeader));
     cluster.end().await;
 }

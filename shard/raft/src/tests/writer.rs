@@ -1,4 +1,4 @@
-//! The log writer: order, group commit, failures.
+//! Tests of the log writer: ordering, group commit and failures.
 
 use caucus_engine::memory::MemoryEngine;
 use caucus_engine::{Engine, Error};
@@ -7,7 +7,7 @@ use openraft::storage::RaftLogStorage;
 use super::support::{Rig, append, contents, entry, settle, vote, within};
 
 #[tokio::test]
-async fn a_callback_never_runs_before_its_entry_and_all_before_it_are_durable() {
+async fn callback_runs_only_after_its_entry_and_all_earlier_ones_are_durable() {
     let engine = MemoryEngine::new();
     let rig = Rig::memory(&engine);
     let mut log = rig.log(1);
@@ -15,27 +15,31 @@ async fn a_callback_never_runs_before_its_entry_and_all_before_it_are_durable() 
     let mut first = append(&mut log, vec![entry(1, 0, b"a")]).await;
     settle().await;
     assert_eq!(engine.held_syncs(), 1);
-    // While the first sync runs these wait, and come with the next.
+    // These appends wait during the first sync, and share the next one.
     let mut second = append(&mut log, vec![entry(1, 1, b"b")]).await;
     let mut third = append(&mut log, vec![entry(1, 2, b"c")]).await;
     settle().await;
     assert!(futures::poll!(&mut first).is_pending());
-    assert_eq!(contents(&mut log).await.len(), 3, "readable at once");
+    assert_eq!(
+        contents(&mut log).await.len(),
+        3,
+        "entries are readable immediately"
+    );
     engine.complete_syncs();
     within("the first callback", &mut first).await.unwrap();
     settle().await;
     assert!(futures::poll!(&mut second).is_pending());
     assert!(futures::poll!(&mut third).is_pending());
-    assert_eq!(engine.held_syncs(), 1, "both in one sync");
+    assert_eq!(engine.held_syncs(), 1, "both appends share one sync");
     engine.complete_syncs();
-    within("the others", second).await.unwrap();
-    within("the others", third).await.unwrap();
+    within("the other callbacks", second).await.unwrap();
+    within("the other callbacks", third).await.unwrap();
     let rig = Rig::memory(&engine.crash());
     assert_eq!(contents(&mut rig.log(1)).await.len(), 3);
 }
 
 #[tokio::test]
-async fn a_vote_follows_the_appends_before_it() {
+async fn vote_is_ordered_after_earlier_appends() {
     let engine = MemoryEngine::new();
     let rig = Rig::memory(&engine);
     let mut log = rig.log(1);
@@ -83,12 +87,12 @@ async fn groups_share_syncs() {
 }
 
 #[tokio::test]
-async fn a_refused_write_leaves_no_hole() {
+async fn failed_write_leaves_no_gap() {
     let engine = MemoryEngine::new();
     let rig = Rig::memory(&engine);
     let (mut log, mut other) = (rig.log(1), rig.log(2));
     let done = append(&mut log, vec![entry(1, 0, b"a")]).await;
-    within("the first", done).await.unwrap();
+    within("the first append", done).await.unwrap();
     engine.fail_next_write(Error::Io {
         context: "simulated".to_owned(),
     });
@@ -97,8 +101,8 @@ async fn a_refused_write_leaves_no_hole() {
     // openraft may have sent more before it learns of the failure.
     let after = append(&mut log, vec![entry(1, 2, b"c")]).await;
     let elsewhere = append(&mut other, vec![entry(1, 0, b"z")]).await;
-    assert!(within("the lost one", lost).await.is_err());
-    assert!(within("the one after", after).await.is_err());
+    assert!(within("the failed append", lost).await.is_err());
+    assert!(within("the following append", after).await.is_err());
     assert!(log.save_vote(&vote(3)).await.is_err());
     assert!(log.truncate_after(None).await.is_err());
     within("another group", elsewhere).await.unwrap();
@@ -109,7 +113,7 @@ async fn a_refused_write_leaves_no_hole() {
 }
 
 #[tokio::test]
-async fn a_failed_sync_is_told_to_all_who_wait() {
+async fn failed_sync_is_reported_to_all_waiters() {
     let engine = MemoryEngine::new();
     let rig = Rig::memory(&engine);
     let (mut log, mut other) = (rig.log(1), rig.log(2));

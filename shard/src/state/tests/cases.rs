@@ -1,4 +1,4 @@
-//! Single rules, each in the shortest history that shows it.
+//! Tests of individual rules, each with a minimal history.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::super::{Refusal, Verdict};
 use super::harness::{Entry, Rig, hash};
 use super::history::{History, KEYS, bootstrap, rules};
 
-/// An encoded put.
+/// Returns an encoded put.
 pub(super) fn put(session: u64, sequence: u64, stamp: u64, key: &[u8], value: &[u8]) -> Bytes {
     let write = Write {
         id: Some(RequestId {
@@ -48,7 +48,7 @@ fn finished(session: u64, below: u64, stamp: u64) -> SessionProgress {
     }
 }
 
-/// A key of a vnode that the group owns, and one of another.
+/// Returns a key in a vnode that the group owns, and a key in one that it does not.
 fn mine_and_theirs() -> (&'static [u8], &'static [u8]) {
     let model = History::new(10).model;
     let mine = |key: &&&[u8]| model.owned.contains(model.vnode(key));
@@ -56,7 +56,7 @@ fn mine_and_theirs() -> (&'static [u8], &'static [u8]) {
     (KEYS.iter().find(mine).unwrap(), theirs)
 }
 
-/// Applies a history entry by entry and checks each answer.
+/// Applies a history entry by entry and checks each result.
 fn follow(history: &History, rig: &mut Rig) {
     let answers = rig.one_by_one(&history.entries);
     let verdicts = answers.into_iter().map(|a| a.map(|a| a.verdicts));
@@ -80,7 +80,7 @@ fn nothing_is_owned_before_the_first_command() {
 }
 
 #[test]
-fn refused_entries_leave_no_trace() {
+fn rejected_writes_change_nothing() {
     let (mine, theirs) = mine_and_theirs();
     let mut history = History::new(10);
     history.batch(batch(5, vec![put(1, 1, 0, mine, b"x")]));
@@ -90,7 +90,7 @@ fn refused_entries_leave_no_trace() {
 
     let mut other_rules = Write::decode(put(1, 4, 0, mine, b"y")).unwrap();
     other_rules.rules_version += 1;
-    // Overtaken, of another owner, under other rules, unreadable.
+    // An overtaken revision, a foreign vnode, different rules, and a malformed write.
     let mut refused = batch(
         4,
         vec![put(1, 2, 0, mine, b"y"), put(1, 3, 0, theirs, b"y")],
@@ -110,7 +110,7 @@ fn refused_entries_leave_no_trace() {
     assert_eq!(rig.dump(), before);
     assert_eq!(rig.published.highest(), 5);
 
-    // So the same ids are as good as new.
+    // The same request ids are therefore still fresh.
     let again = vec![put(1, 2, 0, mine, b"y"), put(1, 4, 0, mine, b"z")];
     history.batch(batch(6, again));
     let answers = rig.round(&history.entries[3..]);
@@ -122,7 +122,7 @@ fn refused_entries_leave_no_trace() {
 }
 
 #[test]
-fn an_id_executes_once_in_one_entry_and_in_two() {
+fn request_id_executes_once_within_and_across_entries() {
     let (mine, _) = mine_and_theirs();
     let mut history = History::new(10);
     let write = put(1, 1, 0, mine, b"x");
@@ -140,22 +140,21 @@ fn an_id_executes_once_in_one_entry_and_in_two() {
     assert_eq!((outcome.revision, outcome.version), (5, 1));
 }
 
-/// A session that ended early is forgotten while an entry, alive through another session, still
-/// names its requests. A replica that starts again reads that entry and must know no more than one
-/// that didn't.
+/// A session is evicted while an entry, kept alive by another session, still refers to its requests. A restarted
+/// replica loads that entry and must end up with the same table as a replica that kept running.
 #[test]
-fn a_forgotten_session_does_not_come_back_with_a_restart() {
+fn evicted_session_does_not_reappear_after_a_restart() {
     let (mine, theirs) = mine_and_theirs();
     let mut history = History::new(3);
     history.batch(batch(4, vec![put(3, 1, 0, mine, b"a")]));
     let two = vec![put(1, 1, 0, mine, b"b"), put(2, 1, 0, mine, b"c")];
     history.batch(batch(5, two));
-    // Session 1 gave up on its request, and knows of no revision; its next one goes elsewhere.
+    // Session 1 abandoned its request and knows no revision. Its next request belongs to another group.
     history.batch(Batch {
         progress: vec![finished(1, 2, 0)],
         ..batch(7, vec![put(1, 2, 0, theirs, b"d")])
     });
-    // The table overflows: what session 3 did is forgotten, the floor rises over session 1's stamps.
+    // The table overflows: session 3's outcome is evicted, and the floor rises above session 1's stamps.
     let two = vec![put(2, 2, 4, mine, b"e"), put(2, 3, 4, mine, b"f")];
     history.batch(batch(8, two));
     assert_eq!(history.model.ids.floor, 4);
@@ -208,6 +207,6 @@ fn rocksdb_holds_the_same_bytes() {
     assert_eq!(rocks.dump(), memory.dump());
     assert_eq!(hash(&rocks.dump()), hash(&memory.dump()));
     assert_eq!(rocks.published.hash(), memory.published.hash());
-    // The rest is the group's own: it came first.
+    // The history starts with the group's bootstrap command.
     assert_eq!(history.entries[0].command, bootstrap());
 }

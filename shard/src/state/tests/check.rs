@@ -1,4 +1,4 @@
-//! A replica's state, compared with that of the model.
+//! Compares a replica's state with the model.
 
 use std::collections::BTreeMap;
 
@@ -19,19 +19,19 @@ use super::history::{History, KEYS, owned};
 use super::model::{Changed, reads_wait};
 use crate::watch::Since;
 
-/// Two things that must be equal: else they are the error.
+/// Returns an error with both values unless they are equal.
 macro_rules! same {
     ($found:expr, $wanted:expr $(, $why:literal)?) => {{
         let (found, wanted) = (&$found, &$wanted);
         if found != wanted {
             let why = String::new() $(+ &format!($why))?;
-            return Err(format!("{why}: {found:?} is not {wanted:?}"));
+            return Err(format!("{why}: found {found:?}, expected {wanted:?}"));
         }
     }};
 }
 pub(super) use same;
 
-/// Readers, engine and model agree.
+/// Checks that the read side, the engine and the model agree.
 pub(super) fn check(rig: &Rig, history: &History) -> Result<(), String> {
     let model = &history.model;
     same!(rig.published.highest(), model.highest);
@@ -59,7 +59,7 @@ pub(super) fn check(rig: &Rig, history: &History) -> Result<(), String> {
     rig.check_values()?;
     same!(rig.records(), wanted);
     same!(rig.published.hash().hash, sum, "the hash");
-    // Also those that were read after an earlier round.
+    // This also covers records that were cached in an earlier round.
     let view = rig.view();
     for key in KEYS {
         let read = || {
@@ -70,7 +70,7 @@ pub(super) fn check(rig: &Rig, history: &History) -> Result<(), String> {
         let found = rig.published.records().get(view.storage(), key, read);
         let found = found.map_err(|error| error.to_string())?;
         let found = found.map(|found| found.record);
-        same!(found.as_ref(), model.keys.get(key), "what readers find");
+        same!(found.as_ref(), model.keys.get(key), "the cached read");
     }
     same!(rig.published.scope().owned, owned());
     let published = rig.published.occupied();
@@ -95,14 +95,14 @@ pub(super) fn check(rig: &Rig, history: &History) -> Result<(), String> {
         same!(
             rig.published.leases().keys(id),
             attached.len() as u64,
-            "how many are attached"
+            "the number of attached keys"
         );
-        same!((found, more), (attached, false), "what is attached");
+        same!((found, more), (attached, false), "the attached keys");
     }
     check_standing(rig, history)
 }
 
-/// Prepared transactions, and what waits for them.
+/// Checks the prepared transactions and the reads that they block.
 fn check_standing(rig: &Rig, history: &History) -> Result<(), String> {
     let model = &history.model;
     let prepared = rig.published.prepared();
@@ -121,7 +121,7 @@ fn check_standing(rig: &Rig, history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// Reads of the past at every revision, and what watchers are told.
+/// Checks reads at every revision, and watch events.
 pub(super) fn check_past(rig: &Rig, history: &History) -> Result<(), String> {
     let model = &history.model;
     let view = rig.view();
@@ -182,12 +182,12 @@ pub(super) fn check_past(rig: &Rig, history: &History) -> Result<(), String> {
     same!(
         events,
         told(u64::MAX).collect::<Vec<_>>(),
-        "the index of changes"
+        "the change index"
     );
     Ok(())
 }
 
-/// The records of a range. A count must agree with them.
+/// Reads the records of a range and checks that a count agrees with them.
 pub(super) fn read_range(
     rig: &Rig,
     (start, end): (&[u8], &[u8]),

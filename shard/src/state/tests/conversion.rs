@@ -1,4 +1,4 @@
-//! The conversion of inline values to format level 7.
+//! Tests of the conversion of inline values to format level 7.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ const PODS: usize = 20;
 /// Six records.
 const STEP_BYTES: usize = 6 * VALUE_BYTES;
 
-/// A group of the previous level, in which each pod has a current and a past value.
+/// Builds a group at the previous format level in which each pod has a current and a historical value.
 fn unconverted(size: usize) -> Pods {
     let mut pods = Pods::unconverted(1, 0..VNODES as u16);
     pods.write_all((0..size).chain(0..size).map(key));
@@ -24,7 +24,7 @@ fn unconverted(size: usize) -> Pods {
     pods
 }
 
-/// Everything that a client can read, and the hash of the state.
+/// Returns everything that a client can read, and the hash of the state.
 fn contents(pods: &Pods) -> (Vec<Listed>, u128) {
     let at = |revision| {
         pods.list(&List {

@@ -1,4 +1,4 @@
-//! An engine in memory that counts its work.
+//! An in-memory engine that counts its operations.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -10,7 +10,7 @@ use caucus_engine::{
     WriteBatch,
 };
 
-/// The work of an engine.
+/// The operation counts of an engine.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Work {
     /// Lookups, seeks and steps of scans.
@@ -29,7 +29,7 @@ pub(super) struct Work {
 pub(super) struct Counter(Arc<Mutex<Work>>);
 
 impl Counter {
-    /// The work since the last call.
+    /// Returns and resets the counts.
     pub(super) fn take(&self) -> Work {
         std::mem::take(&mut self.lock())
     }
@@ -52,7 +52,7 @@ fn is_value(key: &[u8]) -> bool {
     key.get(4) == Some(&state_kind::VALUE)
 }
 
-/// An engine or a snapshot.
+/// A counting wrapper around an engine or a snapshot.
 pub(super) struct Counting<T: ?Sized>(pub(super) Arc<T>, pub(super) Counter);
 
 impl<T: Reader + ?Sized> Reader for Counting<T> {

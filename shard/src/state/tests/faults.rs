@@ -1,4 +1,4 @@
-//! Every property is shown to be able to fail: mistakes that are made on purpose must be noticed.
+//! Mutation tests: each property must detect deliberately injected faults.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,11 +14,11 @@ use super::model::Fault;
 use super::random::{crash, is_the_models, items_max, search, survives};
 
 const SEED: u64 = 5;
-/// Histories in which each mistake must be met.
+/// The number of histories within which each fault must be detected.
 const CASES: u32 = 2_000;
 
 #[test]
-fn a_model_that_makes_a_mistake_is_found_out() {
+fn faulty_model_is_detected() {
     for fault in Fault::ALL {
         let strategy = (acts(), items_max());
         let find = || {
@@ -27,9 +27,9 @@ fn a_model_that_makes_a_mistake_is_found_out() {
             })
         };
         let Err(TestError::Fail(reason, (acts, items_max))) = find() else {
-            panic!("{fault:?} was not noticed");
+            panic!("{fault:?} was not detected");
         };
-        // It is the mistake that was found, in few steps, and not something else.
+        // The failure is caused by the injected fault, and shrinks to a few steps.
         assert!(is_the_models(&acts, items_max, Some(fault)).is_err());
         assert_eq!(is_the_models(&acts, items_max, None), Ok(()), "{fault:?}");
         assert!(
@@ -40,9 +40,9 @@ fn a_model_that_makes_a_mistake_is_found_out() {
     }
 }
 
-/// The print of a failed case is enough to see it again.
+/// The output of a failed case is enough to reproduce it.
 #[test]
-fn a_seed_leads_to_the_same_smallest_case() {
+fn same_seed_shrinks_to_the_same_case() {
     let find = || {
         let strategy = (acts(), items_max());
         let found = search(SEED, CASES, &strategy, |(acts, items_max)| {
@@ -56,7 +56,7 @@ fn a_seed_leads_to_the_same_smallest_case() {
 }
 
 #[test]
-fn a_replay_that_misses_an_entry_is_found_out() {
+fn replay_that_skips_an_entry_is_detected() {
     let strategy = (acts(), items_max(), crash());
     let found = search(SEED, 100, &strategy, |(acts, items_max, crash)| {
         survives(&History::of(&acts, items_max), items_max, &crash, 1)
@@ -64,9 +64,9 @@ fn a_replay_that_misses_an_entry_is_found_out() {
     assert!(matches!(found, Err(TestError::Fail(..))), "{found:?}");
 }
 
-/// A snapshot without one kind of records: what is read and answered after it tells, byte for byte apart.
+/// A snapshot that lacks one kind of record is detected by later reads and results, without comparing stored bytes.
 #[test]
-fn a_snapshot_that_lacks_anything_is_found_out() {
+fn incomplete_snapshot_is_detected() {
     let kinds = [
         state_kind::CURRENT,
         state_kind::HISTORY,
@@ -90,7 +90,7 @@ fn a_snapshot_that_lacks_anything_is_found_out() {
             straight.one_by_one(&history.entries[..half]);
             let mut lacking = straight.restore_without(kind);
             let answers = straight.one_by_one(&history.entries[half..]);
-            // Only by what it answers and the hash that it tells; for what readers need, by what they see.
+            // Compare only results and the published hash. Kinds that only readers use are checked through reads.
             let told = lacking.one_by_one(&history.entries[half..]);
             let silent = [state_kind::HISTORY, state_kind::CHANGES].contains(&kind);
             let indexed = [state_kind::ATTACHED, state_kind::VALUE].contains(&kind);
@@ -105,7 +105,7 @@ fn a_snapshot_that_lacks_anything_is_found_out() {
 }
 
 #[test]
-fn entries_in_another_order_are_found_out() {
+fn reordered_entries_are_detected() {
     let strategy = (acts(), items_max());
     let found = search(SEED, 100, &strategy, |(acts, items_max)| {
         let history = History::of(&acts, items_max);
@@ -122,9 +122,9 @@ fn entries_in_another_order_are_found_out() {
     assert!(matches!(found, Err(TestError::Fail(..))), "{found:?}");
 }
 
-/// The histories meet every verdict and every refusal but the one that needs thousands of transactions.
+/// The histories cover every verdict and rejection, except the one that requires thousands of transactions.
 #[test]
-fn histories_meet_everything() {
+fn histories_cover_all_verdicts() {
     let mut met: BTreeMap<String, usize> = BTreeMap::new();
     let counts = std::sync::Mutex::new(&mut met);
     let strategy = (acts(), items_max());
@@ -182,9 +182,9 @@ fn kind(verdict: &Verdict) -> String {
     }
 }
 
-/// A crash that loses everything is a beginning like any other.
+/// A crash that loses all data leaves a valid initial state.
 #[test]
-fn nothing_at_all_is_a_state() {
+fn replica_recovers_from_an_empty_engine() {
     let history = History::new(10);
     let engine = MemoryEngine::new();
     let rig = Rig::open(Arc::new(engine.clone()), 1, 10, 0);

@@ -1,5 +1,5 @@
-//! Wishes: requests as proptest makes and shrinks them, with small numbers for what only exists when they
-//! are sent. [`Plan`] makes messages of them.
+//! Request specs that proptest generates and shrinks. Small numbers refer to state that exists only when the request is
+//! sent. [`Plan`] turns the specs into messages.
 
 use bytes::Bytes;
 use caucus_api::TxnOp;
@@ -29,14 +29,15 @@ pub(super) const VALUES: [&[u8]; 8] = [
     b"",
 ];
 const NUMBERS: [i64; 6] = [0, 1, -5, 7, i64::MAX, i64::MIN];
-/// Of a ring of 16 vnodes: the first three are at home here.
+/// Lease ids for a ring of 16 vnodes. The first three are homed in this group.
 pub(super) const LEASES: [u64; 5] = [2, 3, 18, 4, 7];
 
-/// A key, or a range from one to another.
+/// A single key or a range between two keys.
 #[derive(Clone, Debug)]
 pub(super) struct Stretch {
     key: usize,
-    /// `None`: it is one key. The end of keys is beyond the last, and further on stands for all of the key's directory.
+    /// `None` means a single key. The index after the last key means an unbounded end, and higher indices mean the
+    /// key's whole directory.
     to: Option<usize>,
 }
 
@@ -52,14 +53,15 @@ struct Look {
     span: Stretch,
     relation: i32,
     target: u8,
-    /// The distance from what is there.
+    /// The offset from the stored value.
     off: i64,
     value: usize,
 }
 
 #[derive(Clone, Debug)]
 struct Read {
-    /// 0 is now; then so many revisions ago; below it what can't be.
+    /// 0 reads the current state, a positive number reads that many revisions back, and a negative number is an invalid
+    /// revision.
     back: i64,
     limit: u64,
     order: i32,
@@ -72,7 +74,7 @@ struct Read {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Attach {
     lease: usize,
-    /// Whether it names the record by which a lease of another group is open.
+    /// Whether the put names the correct OPEN record of another group's lease.
     knows: bool,
 }
 
@@ -87,13 +89,13 @@ enum Op {
         keep_lease: bool,
         previous: bool,
     },
-    /// Perhaps only what is attached to a lease.
+    /// Optionally removes only keys attached to a lease.
     Remove(Stretch, bool, Option<usize>),
     Change(usize, u8, usize, bool),
     Lease {
         kind: i32,
         lease: usize,
-        /// Whether it names the right grant, a wrong one, or none.
+        /// Selects the correct grant, a wrong one, or none.
         grant: u8,
         group: u32,
     },
@@ -102,7 +104,7 @@ enum Op {
 }
 
 fn key() -> impl Strategy<Value = usize> + Clone {
-    // The first few more often, so that they meet.
+    // Favor the first few keys, so that operations collide.
     prop_oneof![3 => 0..4_usize, 2 => 0..KEYS.len()]
 }
 
@@ -165,7 +167,7 @@ fn op() -> impl Strategy<Value = Op> + Clone {
             },
         );
     let of = prop::option::weighted(0.3, lease());
-    // A lease is granted more often than anything else happens to it.
+    // Grant is the most frequent lease step.
     let kind = prop_oneof![2 => Just(1_i32), 1 => Just(2_i32), 3 => 1..10_i32];
     let lease =
         (kind, 0..LEASES.len(), 0..4_u8, 5..8_u32).prop_map(|(kind, lease, grant, group)| {
@@ -207,10 +209,10 @@ pub(super) fn tree() -> impl Strategy<Value = Tree> + Clone {
     })
 }
 
-/// Makes messages of wishes, as of a state.
+/// Turns request specs into messages for the model's current state.
 pub(super) struct Plan<'m> {
     pub(super) model: &'m Model,
-    /// Whether only keys of this group are named.
+    /// Whether to use only keys of this group.
     pub(super) alone: bool,
 }
 
@@ -245,7 +247,7 @@ impl Plan<'_> {
             true => (start, end),
             false => (end, start),
         };
-        // One key has no range from itself to itself.
+        // Avoid an empty range from a key to itself.
         let end = if start == end { Bytes::new() } else { end };
         Span {
             start,
@@ -255,7 +257,7 @@ impl Plan<'_> {
         }
     }
 
-    /// As a router names it: where all of its keys are in one vnode.
+    /// Returns the span of a key's directory as a router would send it, if all its keys are in one vnode.
     fn directory(&self, key: &Bytes) -> Option<Span> {
         let at = key.iter().rposition(|byte| *byte == b'/')?;
         let name = key.slice(..=at);
@@ -331,7 +333,7 @@ impl Plan<'_> {
         }
     }
 
-    /// The lease in a put that attaches its key to one.
+    /// Adds the lease fields to a put.
     pub(super) fn attached(&self, attach: Option<Attach>, put: Put) -> Put {
         let Some(attach) = attach else {
             return put;
@@ -416,7 +418,7 @@ impl Plan<'_> {
     }
 
     fn step(&self, kind: i32, lease: usize, grant: u8, group: u32) -> LeaseStep {
-        // Alone, what is at home elsewhere can only be opened and closed here.
+        // In a single-group transaction, a lease homed elsewhere can only be opened and closed.
         let lease = match self.alone && !matches!(kind, 2 | 7) {
             true => lease % 3,
             false => lease,

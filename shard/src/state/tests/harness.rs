@@ -18,10 +18,10 @@ use super::super::values::{self, Stored};
 use super::super::{Applied, GroupState, live_value_bytes};
 use super::check::same;
 
-/// `record` of [`keys::meta`]: the applied index, as the Raft adapter keeps it beside the state.
+/// The `record` id in [`keys::meta`] under which the Raft adapter stores the applied index.
 const META_APPLIED: u8 = 1;
 
-/// A command where it stands in the log.
+/// A command with its log index.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) index: u64,
@@ -41,12 +41,12 @@ pub(super) struct Rig {
 }
 
 impl Rig {
-    /// With nothing in it, in memory.
+    /// Creates an empty replica in memory.
     pub(super) fn memory(items_max: usize) -> Rig {
         Rig::open(Arc::new(MemoryEngine::new()), 1, items_max, 0)
     }
 
-    /// With what the engine has.
+    /// Opens a replica on an engine's existing state.
     pub(super) fn open(
         engine: Arc<dyn Engine>,
         storage: keys::StorageId,
@@ -76,7 +76,7 @@ impl Rig {
         }
     }
 
-    /// Whether a state machine takes a state.
+    /// Whether the state machine can open a state.
     pub(super) fn try_open(pairs: &Pairs) -> bool {
         let engine = Arc::new(MemoryEngine::new());
         let mut batch = WriteBatch::new();
@@ -89,17 +89,17 @@ impl Rig {
         state.open(&StateView::new(engine, 1)).is_ok()
     }
 
-    /// Applies entries as one round; the answer to each batch.
+    /// Applies entries as one round and returns the result of each batch.
     pub(super) fn round(&mut self, entries: &[Entry]) -> Vec<Option<Applied>> {
         self.try_round(entries).unwrap()
     }
 
-    /// The same of entries that may stop a replica. After an error it goes on with a restart only.
+    /// Like `round`, for entries that may stop the replica. After an error the replica must be restarted.
     pub(super) fn try_round(&mut self, entries: &[Entry]) -> Result<Vec<Option<Applied>>, Error> {
         self.answered(entries)
     }
 
-    /// The same of entries with answers of any kind.
+    /// Like `try_round`, for results of any type.
     pub(super) fn answered<T: Any + Send + Sync>(
         &mut self,
         entries: &[Entry],
@@ -121,28 +121,28 @@ impl Rig {
         Ok(answers)
     }
 
-    /// Applies each entry as a round of its own.
+    /// Applies each entry in its own round.
     pub(super) fn one_by_one(&mut self, entries: &[Entry]) -> Vec<Option<Applied>> {
         let rounds = entries.chunks(1).flat_map(|entry| self.round(entry));
         rounds.collect()
     }
 
-    /// Forgets what is in memory and reads it again.
+    /// Drops the in-memory state and reloads it from the engine.
     pub(super) fn restart(self) -> Rig {
         Rig::open(self.engine, self.storage, self.items_max, self.applied)
     }
 
-    /// Another replica that has nothing yet, and keeps it under this storage id.
+    /// Creates another, empty replica with this storage id.
     pub(super) fn fresh(&self, storage: keys::StorageId) -> Rig {
         Rig::open(Arc::new(MemoryEngine::new()), storage, self.items_max, 0)
     }
 
-    /// Another replica, on another engine, that gets the state as a snapshot.
+    /// Creates another replica, on a new engine, from a snapshot of this one.
     pub(super) fn restore(&self) -> Rig {
         self.restore_without(0)
     }
 
-    /// The same with a snapshot that lacks one kind of records.
+    /// Like `restore`, with a snapshot that lacks one kind of record.
     pub(super) fn restore_without(&self, kind: u8) -> Rig {
         let engine = Arc::new(MemoryEngine::new());
         let storage = self.storage + 6;
@@ -163,17 +163,17 @@ impl Rig {
         Rig::open(engine, storage, self.items_max, self.applied)
     }
 
-    /// The index up to which everything is applied.
+    /// Returns the applied index.
     pub(super) fn applied(&self) -> u64 {
         self.applied
     }
 
-    /// The state as readers have it.
+    /// Returns the state as readers see it.
     pub(super) fn view(&self) -> StateView {
         StateView::new(self.engine.clone(), self.storage)
     }
 
-    /// All that the engine has of this replica, but how far it is.
+    /// Returns all stored pairs of this replica except the applied index.
     pub(super) fn dump(&self) -> Pairs {
         let range = keys::prefix_range(self.storage);
         let scan = self
@@ -188,8 +188,8 @@ impl Rig {
         pairs
     }
 
-    /// All that must be the same however the log was cut into rounds: where the journal of vnode
-    /// records is cut depends on them, what it says does not.
+    /// Returns the state that must not depend on how the log is split into rounds. The truncation points of the vnode
+    /// journal depend on the rounds, but its combined content does not.
     pub(super) fn essence(&self) -> (Pairs, BTreeMap<u32, VnodeRecord>) {
         let mut pairs = self.dump();
         let mut vnodes = BTreeMap::new();
@@ -210,7 +210,7 @@ impl Rig {
         (pairs, vnodes)
     }
 
-    /// Leases of other groups that keys may be attached to here, as the engine has them.
+    /// Returns the stored OPEN records of other groups' leases.
     pub(super) fn opened(&self) -> BTreeMap<u64, u64> {
         let pairs = self.dump().into_iter();
         let open = pairs.filter(|(key, _)| key[0] == keys::state_kind::OPEN);
@@ -219,7 +219,7 @@ impl Rig {
             .collect()
     }
 
-    /// The stored users' records, by vnode and key.
+    /// Returns the stored user records, by vnode and key.
     pub(super) fn records(&self) -> BTreeMap<(u16, Vec<u8>), Vec<u8>> {
         let pairs = self.dump().into_iter();
         let current = pairs.filter(|(key, _)| key[0] == keys::state_kind::CURRENT);
@@ -233,7 +233,7 @@ impl Rig {
             .collect()
     }
 
-    /// The number of pairs of one kind.
+    /// Returns the number of pairs of one kind.
     pub(super) fn pairs_of(&self, kind: u8) -> usize {
         self.dump().keys().filter(|key| key[0] == kind).count()
     }
@@ -265,7 +265,7 @@ impl Rig {
     }
 }
 
-/// One number for all pairs.
+/// Returns one hash over all pairs.
 pub(super) fn hash(pairs: &Pairs) -> u128 {
     let mut hash = Xxh3::new();
     for (key, value) in pairs {

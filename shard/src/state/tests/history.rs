@@ -1,4 +1,4 @@
-//! Makes a log from wishes: what a leader would propose, and what it should never.
+//! Builds a log from request specs, including commands that a leader should never propose.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ use super::model::{Fault, Model};
 
 pub(super) const VNODES: u32 = 16;
 const SESSIONS: u8 = 3;
-/// In many vnodes, some of which the group doesn't own; under the default and under a rule.
+/// Keys in many vnodes, some of which the group does not own, under both the default rule and a custom rule.
 pub(super) const KEYS: [&[u8]; 14] = [
     b"/a/b/one",
     b"/a/b/two",
@@ -40,19 +40,19 @@ pub(super) const KEYS: [&[u8]; 14] = [
     b"/q/r/s",
 ];
 
-/// The group that is asked, and the sender.
+/// The group under test. `OTHER` is its peer in cross-group transactions.
 const GROUP: u32 = 5;
 const OTHER: u32 = 6;
 
-/// One write that a leader might pass on.
+/// The spec of one write that a leader might propose.
 #[derive(Clone, Debug)]
 pub(super) struct Wish {
     session: u8,
-    /// Its client named it; and of which body this is.
+    /// The idempotency key and the fingerprint of the body, if any.
     named: Option<(u8, u8)>,
-    /// Not a new one but this one of those that the session has sent.
+    /// Resends this earlier request of the session instead of a new one.
     again: Option<u8>,
-    /// Whether its session knows of the newest revisions.
+    /// Whether the session knows the latest revision.
     informed: bool,
     what: What,
     flaw: Flaw,
@@ -64,14 +64,14 @@ enum What {
     Delete(usize, Must),
     Txn(Tree),
     Own(Tree),
-    /// Whether this group coordinates it.
+    /// The flag says whether this group is the coordinator.
     Prepare(Tree, bool),
-    /// Of the attempts so far; and the path.
+    /// An index into the attempts so far, and the path.
     Decide(u8, [bool; 3]),
     Commit(u8, [bool; 3]),
     Abort(u8),
     Forget(u8, u8),
-    /// What the others have found of its compares, and of its operations.
+    /// The other participants' results for the compares and for the operations.
     Settle(Tree, u8, u8),
 }
 
@@ -80,7 +80,7 @@ enum Must {
     Nothing,
     Absent,
     Present,
-    /// Whether the key's own revision is among them.
+    /// The flag says whether the list includes the key's revision.
     RevisionIs(bool),
     RevisionIsNot(bool),
 }
@@ -96,22 +96,22 @@ enum Flaw {
 pub(super) enum Act {
     Batch {
         writes: Vec<Wish>,
-        /// The last requests that each session has not finished, by their number.
+        /// For each session, the number of its latest requests that are unfinished.
         progress: Vec<(u8, u8)>,
-        /// The beginning of its revisions, counted from the first that is free.
+        /// The offset of the batch's first revision from the first unused revision.
         gap: i64,
-        /// Names are forgotten that are older than so many batches.
+        /// Expires idempotency keys that are older than this many batches.
         forget: Option<u8>,
     },
     /// Other groups are granted a revision, and one of them decides.
     Elsewhere(u8),
-    /// All that was replaced up to so many revisions ago.
+    /// Compacts up to this many revisions ago.
     Compact(u8),
     /// A step of the conversion, up to a vnode of CURRENT or HISTORY.
     Convert(u8),
-    /// A command that has nothing to do.
+    /// A no-op command.
     Idle,
-    /// The first command once more.
+    /// A duplicate bootstrap command.
     Bootstrap,
 }
 
@@ -192,7 +192,7 @@ pub(super) fn rules() -> Rules {
     Rules::new(3, vec![entry]).unwrap()
 }
 
-/// All but every third vnode.
+/// Returns all vnodes except every third one.
 pub(super) fn owned() -> VnodeSet {
     let all = Ring::new(VNODES).unwrap();
     all.iter().filter(|vnode| vnode.0 % 3 != 1).collect()
@@ -216,23 +216,23 @@ pub(super) fn bootstrap() -> Bytes {
     }))
 }
 
-/// A log with what each of its entries must answer.
+/// A log with the expected result of each entry.
 pub(super) struct History {
     pub(super) model: Model,
     pub(super) entries: Vec<Entry>,
-    /// `None`: it is no batch.
+    /// `None` for an entry that is not a batch.
     pub(super) verdicts: Vec<Option<Vec<Verdict>>>,
-    /// Whether revisions were used that no leader would be granted.
+    /// Whether the log uses revisions that the oracle would never grant.
     pub(super) overlaps: bool,
     sessions: Vec<Session>,
-    /// The last revision that anybody was granted.
+    /// The last revision granted to any group.
     granted: u64,
-    /// All attempts that ever stood, and how those of others were decided.
+    /// All attempts that were ever prepared. `decided` holds the commit revisions that other groups chose.
     attempts: Vec<u64>,
     decided: BTreeMap<u64, u64>,
-    /// Prepares that others asked this group for.
+    /// The Prepares that other coordinators sent to this group.
     asked: BTreeMap<u64, Bytes>,
-    /// The revisions that were granted as names of attempts.
+    /// The revisions that were granted as attempt ids.
     names: Vec<u64>,
     separates_values: bool,
 }
@@ -240,17 +240,17 @@ pub(super) struct History {
 #[derive(Default)]
 struct Session {
     sent: Vec<Bytes>,
-    /// Of the last request; they rise.
+    /// The stamp of the last request. Stamps never decrease.
     stamp: u64,
 }
 
 impl History {
-    /// Begins with the bootstrap, at index 1.
+    /// Starts a history with the bootstrap command at index 1.
     pub(super) fn new(items_max: usize) -> History {
         History::with(items_max, None)
     }
 
-    /// The same with a model that makes a mistake.
+    /// Like `new`, with an optional fault in the model.
     pub(super) fn with(items_max: usize, fault: Option<Fault>) -> History {
         let ring = Ring::new(VNODES).unwrap();
         let mut model = Model::new(ring, rules(), (GROUP, owned()), items_max);
@@ -286,7 +286,7 @@ impl History {
         self.verdicts.push(verdicts);
     }
 
-    /// Raft's own entries take some indices.
+    /// Returns the next index, leaving gaps for Raft's own entries.
     fn next_index(&self) -> u64 {
         let entries = self.entries.len() as u64;
         1 + entries + entries / 3
@@ -348,14 +348,14 @@ impl History {
             false => self.granted.max(self.model.highest) + 1,
         };
         let mut first_revision = free.saturating_add_signed(gap).max(1);
-        // The oracle grants no revision twice, so no Prepare can take the name of a settled attempt.
+        // The oracle never grants a revision twice, so no Prepare can reuse the id of a settled attempt.
         let block = first_revision..first_revision + writes.len() as u64;
         if self.names.iter().any(|name| block.contains(name)) {
             first_revision = self.granted.max(self.model.highest) + 1;
         }
         let last = first_revision + writes.len() as u64;
         self.granted = self.granted.max(last);
-        // Time stands still now and then, and a new leader's lags behind.
+        // The clock sometimes does not advance, and a new leader's clock lags.
         let entries = self.entries.len() as u64;
         let lag = if entries % 5 == 4 { 3 } else { 0 };
         let time_ms = 1000 * (entries / 2 + 10 - lag);
@@ -387,7 +387,7 @@ impl History {
 
     fn attempt(&self, pick: u8) -> u64 {
         let prepared: Vec<u64> = self.model.attempts.keys().copied().collect();
-        // Mostly one that stands.
+        // Usually pick an attempt that is still in the state.
         let pool = match prepared.is_empty() || pick >= 224 {
             true => &self.attempts,
             false => &prepared,
@@ -401,7 +401,7 @@ impl History {
         let theirs = matches!(wish.what, What::Prepare(_, false));
         if let Some(back) = wish.again {
             let sent: Vec<&Bytes> = match theirs {
-                // Also what has ended: a copy that was under way for long.
+                // Include finished attempts, to simulate a long-delayed duplicate.
                 true => self.asked.values().collect(),
                 false => self.sessions[at].sent.iter().collect(),
             };
@@ -416,7 +416,7 @@ impl History {
         }
         let (must, key) = match &wish.what {
             What::Put(key, must, ..) | What::Delete(key, must) => (*must, KEYS[*key]),
-            // The home of a transaction.
+            // The home key of a transaction.
             _ => (Must::Nothing, first_mine(&self.model)),
         };
         let name = RequestId {
@@ -491,7 +491,7 @@ impl History {
                     txn,
                     coordinator: if *ours { GROUP } else { OTHER },
                     attempt,
-                    // Some were refused before.
+                    // Some attempts are retries with an older priority.
                     priority: (attempt % 3) * (attempt / 2),
                     participants: vec![participant(OTHER, theirs), participant(GROUP, owned())],
                     ..Prepare::default()
@@ -523,7 +523,7 @@ impl History {
                 let WriteAction::Prepare(mut prepare) =
                     self.action(&What::Prepare(tree.clone(), true))
                 else {
-                    unreachable!("it is one");
+                    unreachable!("the action is a Prepare");
                 };
                 prepare.attempt = self.grant();
                 self.names.push(prepare.attempt);
@@ -549,7 +549,7 @@ impl History {
     }
 }
 
-/// All of a tree.
+/// Returns the number of compares in a tree.
 fn compares(txn: &Txn) -> usize {
     let operations = txn.then.iter().chain(&txn.otherwise);
     let inner = operations.map(|operation| match &operation.operation {

@@ -1,4 +1,4 @@
-//! The journal of vnode records: it ends now and then, and what it said stays.
+//! Tests that the vnode journal is truncated periodically without losing state.
 
 use caucus_api::shard::Batch;
 use caucus_engine::keys::state_kind;
@@ -6,7 +6,7 @@ use caucus_engine::keys::state_kind;
 use super::harness::{Entry, Pairs, Rig};
 use super::history::{History, KEYS};
 
-/// More rounds than the journal keeps records of, twice.
+/// More than twice the number of rounds that the journal holds.
 const ROUNDS: u64 = 1_100;
 
 fn entries() -> Vec<Entry> {
@@ -29,7 +29,7 @@ fn count(pairs: &Pairs, kind: u8) -> usize {
 }
 
 #[test]
-fn a_journal_ends_with_the_vnode_records_and_begins_anew() {
+fn journal_is_truncated_when_vnode_records_are_written() {
     let mut rig = Rig::memory(100);
     let mut lengths = Vec::new();
     for entry in entries() {
@@ -39,12 +39,12 @@ fn a_journal_ends_with_the_vnode_records_and_begins_anew() {
     let longest = lengths.iter().max().copied().unwrap_or(0);
     assert!((100..600).contains(&longest), "{longest}");
     let ends = lengths.windows(2).filter(|pair| pair[1] < pair[0]).count();
-    assert!(ends >= 1, "it was never cut");
+    assert!(ends >= 1, "the journal was never truncated");
     assert!(count(&rig.dump(), state_kind::VNODE) > 0);
 }
 
 #[test]
-fn restarts_and_snapshots_around_its_end_change_no_byte() {
+fn restarts_and_snapshots_around_a_truncation_preserve_the_state() {
     let entries = entries();
     let mut straight = Rig::memory(100);
     straight.one_by_one(&entries);
@@ -63,7 +63,7 @@ fn restarts_and_snapshots_around_its_end_change_no_byte() {
 }
 
 #[test]
-fn its_length_hides_nothing_from_the_essence() {
+fn logical_state_does_not_depend_on_journal_length() {
     let entries = entries();
     let (mut singly, mut gathered) = (Rig::memory(100), Rig::memory(100));
     singly.one_by_one(&entries);

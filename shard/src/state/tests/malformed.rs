@@ -1,4 +1,4 @@
-//! Bytes that no leader sends: never a panic, and no trace of what cannot be read.
+//! Tests that malformed input never panics and that undecodable input changes nothing.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -27,7 +27,7 @@ fn begun() -> Rig {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(500) })]
 
-    /// Entries of a newer release: passing over one would make another state than that release has.
+    /// Skipping an entry from a newer release would make the state diverge from that release's.
     #[test]
     fn an_unknown_command_stops_the_replica(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
         let known = Command::decode(&bytes[..]).is_ok_and(|read| read.command.is_some());
@@ -43,7 +43,7 @@ proptest! {
     }
 
     #[test]
-    fn bytes_that_are_no_write_leave_no_trace(bytes in prop::collection::vec(any::<u8>(), 1..60)) {
+    fn undecodable_write_changes_nothing(bytes in prop::collection::vec(any::<u8>(), 1..60)) {
         let mut rig = begun();
         let before = rig.dump();
         let batch = Batch {
@@ -70,10 +70,10 @@ proptest! {
         }
     }
 
-    /// Near to right is where the harm is: true histories with bytes changed in their commands, and in the
-    /// writes inside of them.
+    /// Almost valid input is the most dangerous, so this test mutates bytes in the commands and writes of valid
+    /// histories.
     #[test]
-    fn damaged_histories_are_the_same_for_all(
+    fn corrupt_histories_apply_deterministically(
         acts in acts(),
         damage in prop::collection::vec(damage(), 1..8),
     ) {
@@ -89,7 +89,7 @@ proptest! {
         for entry in &entries {
             let before = one.dump();
             let Ok(answer) = one.try_round(std::slice::from_ref(entry)) else {
-                // It is unknown, and stops every replica.
+                // The command is unknown and stops every replica.
                 prop_assert_eq!(one.dump(), before);
                 one = one.restart();
                 one.round(&[]);
@@ -107,9 +107,9 @@ proptest! {
         prop_assert_eq!(one.restart().dump(), dump);
     }
 
-    /// Bytes of a snapshot or a disk are read or refused, whatever they are.
+    /// Arbitrary bytes from a snapshot or a disk are either loaded or rejected.
     #[test]
-    fn a_damaged_state_is_opened_or_refused(
+    fn corrupt_state_is_opened_or_rejected(
         acts in acts(),
         damage in prop::collection::vec(damage(), 1..4),
     ) {
@@ -129,11 +129,11 @@ proptest! {
     }
 }
 
-/// A change of some bytes.
+/// A byte mutation.
 #[derive(Clone, Debug)]
 struct Damage {
     entry: prop::sample::Index,
-    /// Of a write inside, if there is one.
+    /// Whether to mutate a write inside the command, if there is one.
     inside: bool,
     kind: u8,
     at: prop::sample::Index,
@@ -157,7 +157,7 @@ impl Damage {
     fn bytes(&self, bytes: &[u8]) -> Vec<u8> {
         let at = self.at.index(bytes.len() + 1);
         let (before, after) = bytes.split_at(at);
-        // What protobuf writes for the largest number, and for -1.
+        // The protobuf encoding of `u64::MAX` and of -1.
         let most = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1];
         match self.kind {
             0 => before.to_vec(),
@@ -189,13 +189,13 @@ impl Damage {
     }
 }
 
-/// Whether an entry has nothing to do, by what it was answered.
+/// Whether an entry's result implies that it changed nothing.
 fn leaves_no_trace(bytes: &Bytes, answer: &Option<Applied>) -> bool {
     let command = Command::decode(bytes.clone()).ok().and_then(|c| c.command);
     match (command, answer) {
         (None, _) => true,
         (Some(CommandBody::Batch(batch)), Some(applied)) => {
-            // What was aborted for good has gone.
+            // `Aborted` may remove the attempt.
             let refused = |verdict: &Verdict| matches!(verdict, Verdict::Refused(refusal) if *refusal != Refusal::Aborted);
             batch.progress.is_empty()
                 && batch.forget_before_ms == 0
@@ -206,13 +206,13 @@ fn leaves_no_trace(bytes: &Bytes, answer: &Option<Applied>) -> bool {
 }
 
 #[test]
-fn trees_are_read_as_deep_as_they_can_be() {
+fn nested_transactions_decode_up_to_the_depth_limit() {
     use caucus_api::shard::{Operation, Txn, Write};
     use caucus_api::{TxnOp, WriteAction};
     let mut rig = begun();
     let before = rig.dump();
     for (index, depth) in (2..).zip([1, 10, 40, 48, 49, 50, 51, 100, 400, 4_000]) {
-        // Written by hand: an encoder would go as deep.
+        // Encode manually, because the encoder would recurse just as deep.
         let mut tree = Txn::default().encode_to_vec();
         for _ in 0..depth {
             let field = |bytes: &[u8], tag: u8| {
@@ -241,14 +241,14 @@ fn trees_are_read_as_deep_as_they_can_be() {
         let verdict = answers[0].clone().unwrap().verdicts[0].clone();
         match verdict {
             Verdict::Refused(Refusal::Malformed) => assert!(depth >= 48, "{depth}"),
-            // The second is refused as too old: what counts is that it was read.
+            // Later writes are rejected as overtaken, which still shows that they were decoded.
             Verdict::Txn(_) | Verdict::Refused(Refusal::Overtaken) => assert!(depth < 51),
             verdict => panic!("{depth}: {verdict:?}"),
         }
     }
     let kinds = |pairs: &super::harness::Pairs| pairs.keys().map(|key| key[0]).collect::<Vec<_>>();
     assert_eq!(kinds(&rig.dump()), kinds(&before));
-    // So that the shape above is known to be that of an own transaction with transactions inside.
+    // Verify that the bytes above encode an internal transaction with nested transactions.
     let inner = Operation::from(TxnOp::Txn(Txn::default()));
     let write = Write {
         action: Some(WriteAction::Own(Txn {
@@ -261,7 +261,7 @@ fn trees_are_read_as_deep_as_they_can_be() {
 }
 
 #[test]
-fn a_bootstrap_that_makes_no_sense_begins_nothing() {
+fn invalid_bootstrap_is_ignored() {
     let Ok(Command {
         command: Some(CommandBody::Bootstrap(good)),
     }) = Command::decode(bootstrap())
@@ -299,7 +299,7 @@ fn a_bootstrap_that_makes_no_sense_begins_nothing() {
 }
 
 #[test]
-fn revisions_at_the_end_of_all_numbers_wrap_nothing() {
+fn revisions_do_not_wrap_at_the_maximum() {
     let mut history = History::new(10);
     let write = |sequence| super::cases::put(1, sequence, 0, b"/a/b/one", b"x");
     history.batch(Batch {

@@ -1,7 +1,7 @@
-//! The state machine against a plain model of it.
+//! Tests the state machine against a simple model.
 //!
-//! `history` makes commands as a leader would, and some that none would; `model` says what each must
-//! do; `harness` drives the state machine round by round, as the Raft adapter does, with no log.
+//! `history` generates commands, both those that a leader would propose and some that none would. `model` specifies the
+//! result of each. `harness` drives the state machine round by round like the Raft adapter, without a log.
 
 mod cases;
 mod check;

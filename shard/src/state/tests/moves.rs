@@ -1,4 +1,4 @@
-//! Vnodes that go from one group to another, step by step.
+//! Step-by-step tests of vnode moves between groups.
 
 use bytes::Bytes;
 use caucus_api::shard::{
@@ -20,7 +20,7 @@ use super::harness::{Entry, Rig};
 pub(super) const VNODES: u32 = 16;
 const MOVE: u64 = 7;
 
-/// A group of one replica.
+/// A group with one replica.
 pub(super) struct Side {
     group: u32,
     pub(super) rig: Rig,
@@ -62,7 +62,7 @@ impl Side {
         answers.pop().flatten()
     }
 
-    /// Takes the next step of the conversion, as a leader does; `false` if none remains.
+    /// Takes the next step of the conversion, as a leader does. Returns `false` if none remains.
     pub(super) fn convert(&mut self, bytes_max: usize) -> bool {
         let view = self.rig.view();
         let step = layout::next_step(&**view.engine(), view.storage(), bytes_max).unwrap();
@@ -91,7 +91,7 @@ impl Side {
         }
     }
 
-    /// The value of a key as of a revision.
+    /// Returns the value of a key at a revision.
     fn value(&self, key: &Bytes, at: u64) -> Option<Bytes> {
         let (view, vnode) = (self.rig.view(), vnode(key));
         let at = ReadAt::Revision(at);
@@ -106,7 +106,7 @@ pub(super) fn vnode(key: &[u8]) -> Vnode {
         .vnode(Rules::default().routing_key(key))
 }
 
-/// A key in a vnode, another one for each number.
+/// Returns a key in a vnode; each number yields a different key.
 pub(super) fn key(wanted: u16, number: usize) -> Bytes {
     let keys = (0..).map(|n| Bytes::from(format!("/dir/{n}/key")));
     let mut there = keys.filter(|key| vnode(key) == Vnode(wanted));
@@ -142,7 +142,7 @@ fn lease(id: u64, kind: LeaseStepKind) -> Write {
     }
 }
 
-/// Tells one pass to the other group, from a part on; the number of the next.
+/// Sends one pass to the destination, starting at `part`. Returns the next part number.
 fn tell(reading: &mut Departure, to: &mut Side, sender: u64, mut part: u64) -> u64 {
     while let Some(content) = reading.read().unwrap() {
         assert_eq!(send(to, sender, part, content), MoveStep::Done);
@@ -189,7 +189,7 @@ fn freeze(moved: &VnodeSet) -> CommandBody {
     })
 }
 
-/// A whole move that nothing interrupts.
+/// Runs a complete, uninterrupted move.
 pub(super) fn move_vnodes(from: &mut Side, to: &mut Side, moved: &VnodeSet, revision: u64) {
     assert_eq!(to.moves(adopt(moved, 1)), MoveStep::Done);
     assert_eq!(from.moves(freeze(moved)), MoveStep::Done);
@@ -242,13 +242,13 @@ fn large_values_move_between_groups_of_either_layout() {
     }
 }
 
-/// Values, what they were before, who has done it, and leases: all is there afterwards, and nothing where it was.
+/// Values, history, request outcomes and leases all reach the destination, and no live data remains in the source.
 #[test]
-fn vnodes_move_with_all_that_is_in_them() {
+fn vnodes_move_with_all_their_state() {
     let (mut from, mut to) = (Side::new(1, 0..8), Side::new(2, 8..16));
     let moved: VnodeSet = [Vnode(3), Vnode(5)].into_iter().collect();
     let (first, second, stays) = (key(3, 0), key(5, 0), key(4, 0));
-    // At home in vnodes 3 and 4: the remainders by 16.
+    // Homed in vnodes 3 and 4: the ids modulo 16.
     let (goes, rests) = (19, 20);
     for (revision, id) in [(10, goes), (11, rests)] {
         let granted = from.write(revision, &lease(id, LeaseStepKind::Grant));
@@ -262,7 +262,7 @@ fn vnodes_move_with_all_that_is_in_them() {
     assert_eq!(to.moves(adopt(&moved, 1)), MoveStep::Done);
     let mut reading = begin(&from, &moved);
     let part = tell(&mut reading, &mut to, 1, 0);
-    // Changed while it was told.
+    // This key changes during the copy.
     from.done(30, &put(5, &second, "new", rests));
     let early = to.write(31, &take());
     assert_eq!(early, Verdict::Refused(Refusal::Aborted));
@@ -288,7 +288,7 @@ fn vnodes_move_with_all_that_is_in_them() {
     assert!(owned.intersection(&moved).is_empty());
 }
 
-/// What the new group has: the values of all times, the request that was executed, and its lease.
+/// Checks that the destination has all versions of the values, the executed request, and the lease.
 fn has_all(to: &mut Side, (first, second): (&Bytes, &Bytes), outcome: Outcome) {
     let expected = [
         (first, 20, Some("old")),
@@ -300,15 +300,19 @@ fn has_all(to: &mut Side, (first, second): (&Bytes, &Bytes), outcome: Outcome) {
         assert_eq!(to.value(key, at), value.map(Bytes::from), "{at}");
     }
     let again = to.done(41, &put(2, first, "new", 19));
-    assert_eq!(again, outcome, "it was executed");
+    assert_eq!(again, outcome, "the retry must return the original outcome");
     let lease = to.rig.published.leases().get(19).unwrap();
     assert_eq!(lease.grant, 10);
-    assert_eq!(lease.groups, [1], "a key of it is in the old group");
+    assert_eq!(
+        lease.groups,
+        [1],
+        "the lease still has a key in the source group"
+    );
 }
 
-/// A watch of those keys that begins where some of them are missing would miss them without a word.
+/// Otherwise a watch that starts among the missing changes would silently skip them.
 #[test]
-fn changes_that_the_new_group_has_compacted_count_as_removed() {
+fn changes_compacted_by_the_destination_count_as_removed() {
     let (mut from, mut to) = (Side::new(1, 0..8), Side::new(2, 8..16));
     let (moved, key) = (VnodeSet::single(Vnode(3)), key(3, 0));
     for (sequence, value) in [(1, "first"), (2, "second"), (3, "third")] {
@@ -344,16 +348,20 @@ fn changes_that_the_new_group_has_compacted_count_as_removed() {
     assert_eq!(told.collect::<Vec<_>>(), expected);
 }
 
-/// What an earlier leader of the old group sends comes to nothing, and a move that is taken back leaves nothing.
+/// Parts from an earlier source leader are rejected, and a rolled-back move leaves no data behind.
 #[test]
-fn only_the_last_sender_counts() {
+fn only_the_latest_sender_is_accepted() {
     let (mut from, mut to) = (Side::new(1, 0..8), Side::new(2, 8..16));
     let moved = VnodeSet::single(Vnode(3));
     from.done(20, &put(1, &key(3, 0), "value", 0));
     assert_eq!(to.moves(adopt(&moved, 1)), MoveStep::Done);
     let content = || begin(&from, &moved).read().unwrap().unwrap();
     for _ in 0..2 {
-        assert_eq!(send(&mut to, 1, 0, content()), MoveStep::Done, "or again");
+        assert_eq!(
+            send(&mut to, 1, 0, content()),
+            MoveStep::Done,
+            "a duplicate part must succeed too"
+        );
     }
     assert_eq!(to.moves(adopt(&moved, 2)), MoveStep::Done);
     assert!(to.rig.records().is_empty());
@@ -368,9 +376,9 @@ fn only_the_last_sender_counts() {
     from.done(30, &put(2, &key(3, 0), "again", 0));
 }
 
-/// The put names an opening from the time before the lease was at home here. Its lease's new home wouldn't know of the key.
+/// The put names an OPEN record from before the lease was homed here. The lease's new home would not know of the key.
 #[test]
-fn no_key_is_attached_to_a_lease_that_stands_still() {
+fn key_cannot_attach_to_a_frozen_lease() {
     let mut from = Side::new(1, 0..8);
     let id = 19;
     let granted = from.write(10, &lease(id, LeaseStepKind::Grant));

@@ -1,4 +1,4 @@
-//! Reads of the past against a model that keeps every state that there was.
+//! Tests historical reads against a model that keeps every state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ enum Step {
     Restart,
     /// Compacts up to one of the revisions so far.
     Compact(prop::sample::Index),
-    /// An earlier release ran on this state for a while.
+    /// Simulates an earlier release running on this state.
     Earlier,
 }
 
@@ -56,8 +56,7 @@ struct World {
     index: u64,
     revision: u64,
     compacted: u64,
-    /// The revision up to which an earlier release had compacted: of that revision itself nothing
-    /// is kept either.
+    /// The revision up to which an earlier release compacted, including the changes of that revision itself.
     lost: u64,
     /// The state as of each revision that changed anything.
     states: BTreeMap<u64, State>,
@@ -107,9 +106,9 @@ impl World {
             .map_or_else(Vec::new, |applied| applied.verdicts)
     }
 
-    /// Executes one write; `change` says what it does if it is executed.
+    /// Executes one write. `change` applies its expected effect to the model.
     fn write(&mut self, key: &[u8], action: WriteAction, change: impl FnOnce(&mut State, u64)) {
-        // Other groups' revisions lie between.
+        // Leave gaps for the revisions of other groups.
         self.revision += 3;
         let write = Write {
             id: Some(RequestId {
@@ -182,7 +181,7 @@ impl World {
         self.check();
     }
 
-    /// The work of the compaction task in time.
+    /// Removes compacted records, as the compaction task eventually would.
     fn collect_garbage(&mut self) {
         let (mut from, upto) = (Some(1), self.compacted);
         let scope = Arc::clone(&self.rig().published.scope());
@@ -194,8 +193,8 @@ impl World {
         }
     }
 
-    /// The same before the changes of the compacted revision itself were kept: all records go that have nothing
-    /// above it, whatever else is in them.
+    /// Removes compacted records like an earlier release, which also dropped the changes of the compacted revision:
+    /// every index record without a later change is deleted.
     fn collect_garbage_as_before(&mut self) {
         let upto = self.compacted;
         if upto == 0 {
@@ -215,7 +214,10 @@ impl World {
             for change in changes::changed(stored).unwrap().changes {
                 let vnode = self.plain.model.vnode(&change.key);
                 let revision = first + change.offset;
-                assert!(revision <= upto, "one revision a record here");
+                assert!(
+                    revision <= upto,
+                    "each record holds one revision in this test"
+                );
                 let past = keys::history(storage, vnode.0, &change.key, revision);
                 batch.delete(Space::State, past);
                 looked += 1;
@@ -234,7 +236,7 @@ impl World {
         let view = rig.view();
         for (revision, state) in self.states.range(compacted..) {
             for when in [*revision, revision + 1] {
-                // The revision after belongs to the same state: revisions are three apart.
+                // The next revision has the same state, because writes are three revisions apart.
                 let read = |start: &[u8], end: &[u8]| {
                     read_range(rig, (start, end), ReadAt::Revision(when)).unwrap()
                 };
@@ -244,7 +246,7 @@ impl World {
                     .range(Bytes::from_static(start)..Bytes::from_static(end))
                     .map(|(key, record)| (key.clone(), record.clone()))
                     .collect();
-                assert_eq!(read(start, end), inside, "a part at {when}");
+                assert_eq!(read(start, end), inside, "a subrange at {when}");
                 for key in KEYS {
                     let vnode = self.plain.model.vnode(key);
                     let (reader, storage) = (&**view.engine(), view.storage());
@@ -259,14 +261,14 @@ impl World {
         self.check_told(&view);
     }
 
-    /// A watch from a revision on gets all that changed since then, or is refused; and isn't refused from the
-    /// compacted one on.
+    /// Checks that a watch gets all changes after its start revision or is rejected, and is never rejected from the
+    /// compacted revision on.
     fn check_told(&self, view: &caucus_raft::StateView) {
         let (reader, storage) = (&**view.engine(), view.storage());
         let removed = changes::removed_through(reader, storage).unwrap();
         assert!(
             removed < self.compacted.max(1) || removed <= self.lost,
-            "{removed} removed of {}",
+            "removed through {removed}, compacted at {}",
             self.compacted
         );
         let scope = self.rig.as_ref().unwrap().published.scope();
@@ -295,7 +297,7 @@ impl World {
         }
     }
 
-    /// Keys with what they are since a revision, and what they were before.
+    /// Returns the changes after a revision, each with its new and previous record.
     fn changed_after(&self, after: u64) -> BTreeMap<(u64, Bytes), [Option<Record>; 2]> {
         let mut changed = BTreeMap::new();
         let empty = State::new();
@@ -324,7 +326,7 @@ impl World {
             }
             before = record;
         }
-        // What is valid at the compacted revision is kept with the change that made it.
+        // The record that is live at the compacted revision is kept, with the change that wrote it.
         let kept = expected
             .iter()
             .rposition(|change| change.revision <= self.compacted);
@@ -350,7 +352,7 @@ impl World {
     }
 }
 
-/// The first steps of a replica with a state.
+/// Writes the compaction marker, as a replica does when it starts.
 fn note_removed(rig: &Rig) {
     let view = rig.view();
     compaction::note_removed(view.engine().as_ref(), view.storage()).unwrap();
@@ -405,10 +407,10 @@ proptest! {
     }
 }
 
-/// Replicas remove what is let go of by themselves, and not before their states say so: a crash between the two would
-/// bring back a state that takes itself for whole.
+/// Replicas remove compacted records independently, but only after their state records the compaction. Otherwise a
+/// crash in between would restore a state that wrongly appears complete.
 #[test]
-fn what_is_let_go_of_is_not_held_back() {
+fn compaction_is_written_promptly_on_followers() {
     let (mut state, _) = GroupState::new();
     let view = StateView::new(Arc::new(MemoryEngine::new()), 1);
     let mut txn = caucus_raft::Txn::new(view);

@@ -32,7 +32,7 @@ pub(super) fn key(number: usize) -> Bytes {
     format!("/registry/pods/{number:06}").into()
 }
 
-/// A value that compresses 4:1.
+/// Returns a value that compresses 4:1.
 pub(super) fn value(seed: u64) -> Bytes {
     let words = (0..VALUE_BYTES as u64 / 32).map(|at| xxh3_64(&(seed << 16 | at).to_be_bytes()));
     let quarter: Vec<u8> = words.flat_map(u64::to_be_bytes).collect();
@@ -46,7 +46,7 @@ pub(super) fn put(value: Bytes) -> Put {
     }
 }
 
-/// The whole directory, for a transaction.
+/// Returns the span of the whole directory, for a transaction.
 pub(super) fn span() -> Span {
     Span {
         start: Bytes::from_static(DIRECTORY),
@@ -56,7 +56,7 @@ pub(super) fn span() -> Span {
     }
 }
 
-/// A page of the whole directory.
+/// Returns a request for one page of the whole directory.
 pub(super) fn page(limit: u32) -> List {
     let Span { start, end, .. } = span();
     List {
@@ -77,7 +77,7 @@ pub(super) struct Pods {
 }
 
 impl Pods {
-    /// An empty group that stores all values inline.
+    /// Creates an empty group that stores all values inline.
     pub(super) fn unconverted(group: u32, owned: Range<u16>) -> Pods {
         let (engine, counter) = (MemoryEngine::new(), Counter::default());
         let counting = Counting(Arc::new(engine.clone()), counter.clone());
@@ -91,7 +91,7 @@ impl Pods {
         }
     }
 
-    /// A converted group with so many pods, and nothing in its caches.
+    /// Creates a converted group with `pods` keys and cold caches.
     pub(super) fn with(pods: usize) -> Pods {
         let mut this = Pods::unconverted(1, 0..VNODES as u16);
         while this.side.convert(usize::MAX) {}
@@ -167,7 +167,7 @@ impl Pods {
         }
     }
 
-    /// The engine work of an operation.
+    /// Measures the engine work of an operation.
     pub(super) fn work(&mut self, operation: impl FnOnce(&mut Pods)) -> Work {
         self.counter.take();
         operation(self);

@@ -1,4 +1,4 @@
-//! Rules of transactions over groups and of leases, each in the shortest history that shows it.
+//! Tests of the rules for cross-group transactions and leases, each with a minimal history.
 
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Wake, Waker};
@@ -20,7 +20,7 @@ use super::harness::{Entry, Rig};
 use super::history::{History, KEYS, VNODES, command, owned, rules};
 use crate::watch::Since;
 
-/// Two keys of this group.
+/// Returns two keys of this group.
 fn keys() -> (&'static [u8], &'static [u8]) {
     let model = History::new(10).model;
     let mut mine = KEYS
@@ -86,7 +86,7 @@ fn write(id: (u64, u64), fingerprint: u64, action: WriteAction) -> Bytes {
     write.encode_to_vec().into()
 }
 
-/// A history with its replica: each answer must be the model's.
+/// A history and its replica. Every result must match the model.
 struct Story {
     history: History,
     rig: Option<Rig>,
@@ -135,7 +135,7 @@ impl Story {
     }
 }
 
-/// A storage id is a node's own: the hash of what is stored under it is not.
+/// The storage id is local to a node, so the state hash must not depend on it.
 #[test]
 fn leases_have_the_same_hash_on_every_node() {
     let step = |kind: LeaseStepKind| {
@@ -152,7 +152,7 @@ fn leases_have_the_same_hash_on_every_node() {
     story.one(5, write((0, 0), 0, step(LeaseStepKind::Grant)));
     let granted = story.rig().published.hash();
     assert_ne!(granted.hash, empty);
-    // It is stored under another id there.
+    // The restored replica uses a different storage id.
     let mut other = story.rig().restore();
     assert_eq!(other.published.hash(), granted);
     let mut fresh = story.rig().fresh(7);
@@ -165,9 +165,9 @@ fn leases_have_the_same_hash_on_every_node() {
     assert_eq!(story.rig().published.hash().hash, empty);
 }
 
-/// The transaction's own writes count, in both directions.
+/// The transaction's own writes count, both attaches and removals.
 #[test]
-fn a_lease_goes_with_its_keys_and_not_before() {
+fn lease_is_dropped_only_without_keys() {
     let key = keys().0;
     let step = |kind: LeaseStepKind| {
         TxnOp::Lease(LeaseStep {
@@ -210,9 +210,9 @@ fn a_lease_goes_with_its_keys_and_not_before() {
     assert!(story.history.model.leases.is_empty());
 }
 
-/// A router that gave a request up says that it is finished; its transaction is still prepared then.
+/// A router reports an abandoned request as finished while its transaction is still prepared.
 #[test]
-fn a_transaction_that_its_session_gave_up_is_not_decided() {
+fn transaction_abandoned_by_its_session_is_not_decided() {
     let mut story = Story::new();
     let id = (1, 1);
     let tree = txn([place(keys().0)]);
@@ -236,7 +236,7 @@ fn a_transaction_that_its_session_gave_up_is_not_decided() {
     };
     let aborted = Verdict::Refused(Refusal::Aborted);
     assert_eq!(story.batch(decided), aborted);
-    // The same before and after a restart.
+    // The result is the same before and after a restart.
     let again = write(id, 0, prepare(tree, 5, 0));
     let expired = Verdict::Refused(Refusal::Expired);
     assert_eq!(story.one(8, again.clone()), expired);
@@ -244,9 +244,9 @@ fn a_transaction_that_its_session_gave_up_is_not_decided() {
     assert_eq!(story.one(9, again), expired);
 }
 
-/// A client that names two requests the same while the first is prepared.
+/// A client reuses an idempotency key while its first request is prepared.
 #[test]
-fn a_name_is_executed_once_by_whoever_decides_first() {
+fn idempotency_key_executes_once_for_the_first_request_decided() {
     let (first, second) = keys();
     let mut story = Story::new();
     let id = (1000, 7);
@@ -268,9 +268,9 @@ fn a_name_is_executed_once_by_whoever_decides_first() {
     assert_eq!(story.one(8, again), Verdict::Refused(Refusal::NameTaken));
 }
 
-/// A decision is executed whole, whatever became of the past that it reads.
+/// A decided transaction executes completely, even if the history that it reads was compacted.
 #[test]
-fn a_compaction_takes_nothing_from_what_is_prepared() {
+fn compaction_does_not_prevent_a_prepared_commit() {
     let (first, second) = keys();
     let mut story = Story::new();
     for revision in 5..8 {
@@ -297,13 +297,16 @@ fn a_compaction_takes_nothing_from_what_is_prepared() {
     let Verdict::Committed { answers, .. } = committed else {
         panic!("{committed:?}");
     };
-    assert_eq!(answers, None, "the past is gone: nobody has that answer");
+    assert_eq!(
+        answers, None,
+        "the history is compacted, so the response is unavailable"
+    );
     assert_eq!(story.history.model.keys[second].mod_revision, 11);
 }
 
-/// A copy of a Prepare that was under way until its transaction had ended: what it did isn't done again.
+/// A duplicate Prepare that arrives after its transaction has committed does not execute it again.
 #[test]
-fn a_late_copy_of_a_prepare_executes_nothing() {
+fn late_duplicate_prepare_executes_nothing() {
     let (first, _) = keys();
     let mut story = Story::new();
     let add = TxnOp::Change(Change {
@@ -322,9 +325,9 @@ fn a_late_copy_of_a_prepare_executes_nothing() {
     story.one(8, commit.clone());
     let again = story.one(9, prepared);
     assert!(matches!(again, Verdict::Prepared { .. }), "{again:?}");
-    // Its coordinator still knows how it ended, and says so.
+    // The coordinator still has the decision and sends the commit again.
     let Verdict::Committed { answers, .. } = story.one(10, commit) else {
-        panic!("it is committed");
+        panic!("expected a committed verdict");
     };
     assert_eq!(answers, None);
     let record = &story.history.model.keys[first];
@@ -332,9 +335,9 @@ fn a_late_copy_of_a_prepare_executes_nothing() {
     assert!(story.history.model.attempts.is_empty());
 }
 
-/// A small request can replace much: what an entry and a transaction may is limited, by the leader further still.
+/// A small request can replace a lot of data, so entries and transactions have a limit, which the leader can lower.
 #[test]
-fn an_entry_has_a_limit_for_what_it_replaces() {
+fn entry_limits_the_bytes_it_replaces() {
     let (first, second) = keys();
     let mut rig = Rig::memory(10);
     let history = History::new(10);
@@ -370,7 +373,7 @@ fn an_entry_has_a_limit_for_what_it_replaces() {
     let one = || WriteAction::Txn(txn([large(first)]));
     assert!(matches!(batch(0, vec![both()])[0], Verdict::Txn(_)));
     let Verdict::Refused(Refusal::Problem(problem)) = &batch(1500, vec![both()])[0] else {
-        panic!("it replaces 2000 bytes");
+        panic!("replacing 2000 bytes must be rejected");
     };
     assert_eq!(
         (problem.operation, problem.kind()),
@@ -386,20 +389,19 @@ fn an_entry_has_a_limit_for_what_it_replaces() {
     assert_eq!(part.problems[..], [*problem]);
     let abort = WriteAction::Abort(Abort { attempt: *attempt });
     batch(0, vec![abort]);
-    // Each may, but not all with one entry.
+    // Each transaction fits, but not all three in one entry.
     let verdicts = batch(1500, vec![one(), one(), one()]);
     assert!(matches!(verdicts[..2], [Verdict::Txn(_), Verdict::Txn(_)]));
     assert_eq!(verdicts[2], Verdict::Refused(Refusal::Later));
 }
 
-/// A prepared transaction may commit at a revision that lies in the past by then: who reads there
-/// waits.
+/// A prepared transaction may commit below the current revision, so historical reads must wait for it.
 #[test]
-fn a_read_of_the_past_meets_what_may_still_commit_there() {
+fn historical_read_is_blocked_by_a_prepared_transaction() {
     let (first, second) = keys();
     let mut story = Story::new();
     story.one(5, write((1, 1), 0, prepare(txn([place(first)]), 6, 4)));
-    // Decided at 7 in its own group, which isn't known here yet.
+    // The coordinator has decided at revision 7, which this group does not know yet.
     story.one(9, write((1, 2), 0, WriteAction::Txn(txn([place(second)]))));
     let reader = write((1, 3), 0, WriteAction::Txn(txn([read(first, 8)])));
     let holder = Holder {
@@ -415,15 +417,15 @@ fn a_read_of_the_past_meets_what_may_still_commit_there() {
     };
     story.one(11, write((1, 1), 0, WriteAction::Commit(commit)));
     let Verdict::Txn(done) = story.one(12, reader) else {
-        panic!("it reads");
+        panic!("expected the read to succeed");
     };
     let answer = format!("{:?}", done.answers);
     assert!(answer.contains("mod_revision: 7"), "{answer}");
 }
 
-/// The lock that is named doesn't depend on which came first here.
+/// The reported lock holder does not depend on the order in which the locks were taken.
 #[test]
-fn the_first_of_two_locks_is_named_also_after_a_restart() {
+fn lowest_lock_holder_is_reported_before_and_after_a_restart() {
     let (first, second) = keys();
     let mut story = Story::new();
     let everything = TxnOp::Range(RangeRead {
@@ -469,11 +471,10 @@ fn the_first_of_two_locks_is_named_also_after_a_restart() {
     }
 }
 
-/// A task that waits for a lock to be gone says then that nothing follows below a revision, and watchers
-/// believe it.
+/// A task that waits for a lock then declares a revision resolved, and watchers rely on that.
 #[test]
-fn the_events_of_a_commit_are_there_before_its_locks_go() {
-    /// Wakes in the middle of the publishing, where another thread may go on.
+fn commit_events_are_published_before_locks_are_released() {
+    /// Runs in the middle of publishing, at the point where another thread could resume.
     struct Waiter {
         published: Arc<ReplicaView>,
         told: Mutex<Vec<Vec<u64>>>,
@@ -485,7 +486,7 @@ fn the_events_of_a_commit_are_there_before_its_locks_go() {
             }
             self.published.feed().resolve_up_to(7);
             let Since::Changes(changes, 7) = self.published.feed().since(6) else {
-                panic!("all is in memory, and nothing is above 7");
+                panic!("expected all changes in memory and a position of 7");
             };
             let revisions = changes.iter().map(|change| change.revision).collect();
             self.told.lock().unwrap().push(revisions);

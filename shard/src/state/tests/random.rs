@@ -1,4 +1,4 @@
-//! Random histories: the same as the model, and the same however they are applied.
+//! Property tests: random histories match the model, however they are applied.
 
 use caucus_engine::keys::state_kind;
 use caucus_engine::memory::MemoryEngine;
@@ -12,12 +12,12 @@ use super::harness::{Entry, Rig, hash};
 use super::history::{Act, History, KEYS, acts};
 use super::model::Fault;
 
-/// Selects another seed than the fixed one.
+/// The environment variable that overrides the fixed seed.
 const SEED: &str = "CAUCUS_PROPERTY_SEED";
-/// Histories of the longest property: up to 100 operations each.
+/// The number of histories for the longest property, with up to 100 operations each.
 const CASES: u32 = 2_000;
 
-/// Checks that something holds of many random values; shrinks one of which it doesn't.
+/// Checks a property on many random values, and shrinks a counterexample.
 fn property<S: Strategy>(
     name: &str,
     cases: u32,
@@ -27,11 +27,11 @@ fn property<S: Strategy>(
     let chosen = std::env::var(SEED).ok().and_then(|seed| seed.parse().ok());
     let seed = chosen.unwrap_or_else(|| xxhash_rust::xxh3::xxh3_64(name.as_bytes()));
     if let Err(error) = search(seed, cases, strategy, test) {
-        panic!("{error}\nTo see it again: {SEED}={seed} cargo test -p caucus-shard {name}");
+        panic!("{error}\nTo reproduce: {SEED}={seed} cargo test -p caucus-shard {name}");
     }
 }
 
-/// The smallest value of those that are near the first of which it doesn't hold.
+/// Searches for a counterexample and returns it shrunk.
 pub(super) fn search<S: Strategy>(
     seed: u64,
     cases: u32,
@@ -46,7 +46,7 @@ pub(super) fn search<S: Strategy>(
     TestRunner::new(config).run(strategy, |value| test(value).map_err(TestCaseError::fail))
 }
 
-/// Tables that forget soon, and one that never does.
+/// Capacities of the de-duplication table: two that evict early, and one that never fills.
 pub(super) fn items_max() -> impl Strategy<Value = usize> {
     prop_oneof![Just(2), Just(5), Just(100_000)]
 }
@@ -55,7 +55,7 @@ fn sizes() -> impl Strategy<Value = Vec<usize>> {
     prop::collection::vec(1..7_usize, 1..5)
 }
 
-/// The entries in rounds of these sizes, over and over.
+/// Splits the entries into rounds, cycling through `sizes`.
 fn rounds<'e>(mut entries: &'e [Entry], sizes: &[usize]) -> Vec<&'e [Entry]> {
     let mut rounds = Vec::new();
     for size in sizes.iter().cycle() {
@@ -69,7 +69,7 @@ fn rounds<'e>(mut entries: &'e [Entry], sizes: &[usize]) -> Vec<&'e [Entry]> {
     rounds
 }
 
-/// Every answer, and all that can be read after each entry, is the model's.
+/// Checks that every result, and everything readable after each entry, matches the model.
 pub(super) fn is_the_models(
     acts: &[Act],
     items_max: usize,
@@ -86,7 +86,7 @@ pub(super) fn is_the_models(
         for at in done..history.entries.len() {
             let answers = rig.round(&history.entries[at..=at]);
             let verdicts = answers[0].clone().map(|applied| applied.verdicts);
-            same!(verdicts, history.verdicts[at], "the answers to entry {at}");
+            same!(verdicts, history.verdicts[at], "the results of entry {at}");
             if let Some(applied) = &answers[0] {
                 same!(applied.highest, rig.published.highest());
             }
@@ -100,8 +100,7 @@ pub(super) fn is_the_models(
         check(&rig, &history)?;
     }
     check_past(&rig, &history)?;
-    // What a new replica reads from the engine is the same; and there its `occupied` is exact: the
-    // vnodes with keys and those with a past.
+    // A restarted replica loads the same state, and its `occupied` set is exactly the vnodes with keys or history.
     let again = rig.restart();
     check(&again, &history)?;
     check_past(&again, &history)?;
@@ -111,7 +110,7 @@ pub(super) fn is_the_models(
     for key in past.filter(|key| key[0] == state_kind::HISTORY) {
         wanted.insert(Vnode(u16::from_be_bytes([key[1], key[2]])));
     }
-    same!(*again.published.occupied(), wanted, "what is occupied");
+    same!(*again.published.occupied(), wanted, "the occupied vnodes");
     Ok(())
 }
 
@@ -133,7 +132,7 @@ fn rounds_of_any_size_make_the_same_state() {
         let mut gathered = Rig::memory(items_max);
         for round in rounds(&history.entries, &sizes) {
             let answers = singly.one_by_one(round);
-            same!(gathered.round(round), answers, "the answers");
+            same!(gathered.round(round), answers, "the results");
             same!(
                 gathered.published.hash(),
                 singly.published.hash(),
@@ -174,8 +173,8 @@ fn a_replay_a_restart_and_a_snapshot_change_no_byte() {
         apply(&mut restarted, &rounds[..half]);
         let restarted = restarted.restart();
         for mut other in [restarted, restored] {
-            same!(other.published.hash(), at_half, "the hash as it begins");
-            same!(apply(&mut other, &rounds[half..]), answers, "the answers");
+            same!(other.published.hash(), at_half, "the initial hash");
+            same!(apply(&mut other, &rounds[half..]), answers, "the results");
             same!(other.dump(), straight.dump(), "the state");
             same!(hash(&other.dump()), bytes);
             same!(
@@ -193,13 +192,13 @@ fn a_replay_a_restart_and_a_snapshot_change_no_byte() {
 /// The effect of a crash on a replica.
 #[derive(Clone, Debug)]
 pub(super) struct Crash {
-    /// After which rounds the device was told to sync.
+    /// Whether the engine syncs after each round.
     syncs: Vec<bool>,
-    /// After which round.
+    /// The round after which the crash happens.
     at: prop::sample::Index,
-    /// Un-synced rounds that the device kept all the same.
+    /// The number of unsynced rounds that survive the crash.
     kept: u64,
-    /// Rounds of the replay.
+    /// The round sizes of the replay.
     again: Vec<usize>,
 }
 
@@ -215,7 +214,8 @@ pub(super) fn crash() -> impl Strategy<Value = Crash> {
     })
 }
 
-/// After a crash a replica goes on where its engine is. `skipped`: entries that it misses then.
+/// Checks that a replica resumes from its engine's state after a crash. `skipped` is the number of entries that the
+/// replay omits.
 pub(super) fn survives(
     history: &History,
     items_max: usize,
@@ -242,7 +242,7 @@ pub(super) fn survives(
     let applied = kept
         .checked_sub(1)
         .map_or(0, |at| history.entries[at].index);
-    same!(rig.applied(), applied, "the index that it finds");
+    same!(rig.applied(), applied, "the applied index after the crash");
     let from = (kept + skipped).min(history.entries.len());
     for round in rounds(&history.entries[from..], &crash.again) {
         rig.round(round);
@@ -259,7 +259,7 @@ pub(super) fn survives(
 
 fn engine_sync(engine: &MemoryEngine) {
     use caucus_engine::Engine;
-    engine.sync(Box::new(|synced| synced.expect("a device that works")));
+    engine.sync(Box::new(|synced| synced.expect("failed to sync")));
 }
 
 #[test]
@@ -271,9 +271,9 @@ fn a_crash_and_a_replay_make_the_same_state() {
     });
 }
 
-/// The histories above are worth nothing if they never meet what they are for.
+/// The histories above are meaningful only if they use both owned and foreign keys.
 #[test]
-fn keys_are_on_both_sides_of_the_border() {
+fn test_keys_include_owned_and_foreign_vnodes() {
     let model = History::new(10).model;
     let mine = |key: &&[u8]| model.owned.contains(model.vnode(key));
     let owned = KEYS.iter().filter(|key| mine(key)).count();

@@ -1,4 +1,4 @@
-//! Vnodes that stand still until there are other routing rules.
+//! Tests of vnodes that are closed until new routing rules take effect.
 
 use bytes::Bytes;
 use caucus_api::CommandBody;
@@ -10,7 +10,7 @@ use super::super::rules::Search;
 use super::super::{MoveStep, Refusal, Verdict};
 use super::moves::{Side, key, put, vnode};
 
-/// Under these the whole key decides below a prefix.
+/// Returns rules that route by the whole key below a prefix.
 fn rules(version: u64, prefix: &str) -> Rules {
     let entry = RuleEntry {
         prefix: prefix.into(),
@@ -30,7 +30,7 @@ fn close(version: u64, closed: Vnode) -> CommandBody {
     })
 }
 
-/// The first key whose place the rules would change.
+/// Returns the first key that the new rules would relocate.
 fn found(side: &Side, compacted: u64) -> Option<Bytes> {
     let view = side.rig.view();
     let search = Search {
@@ -51,7 +51,7 @@ fn closed_vnodes_open_with_newer_rules() {
     assert_eq!(side.moves(close(2, vnode(&key))), MoveStep::Done);
     let refused = |verdict: &Verdict| matches!(verdict, Verdict::Refused(Refusal::Moved));
     assert!(refused(&side.write(10, &put(1, &key, "a", 0))));
-    // Older ones, which some leader has heard of late, don't open them.
+    // Older rules, which a leader may propose late, do not reopen the vnodes.
     let others = |version| encoded(&rules(version, "/other/"));
     assert_eq!(side.moves(others(1)), MoveStep::Done);
     let ruled = |sequence, version| {
@@ -63,16 +63,16 @@ fn closed_vnodes_open_with_newer_rules() {
     assert_eq!(side.moves(others(2)), MoveStep::Done);
     let old = side.write(12, &ruled(3, 1));
     assert!(matches!(old, Verdict::Refused(Refusal::Rules)), "{old:?}");
-    // Nothing stands still for what is decided.
+    // Close is rejected for rules that are already in effect.
     assert_eq!(side.moves(close(2, vnode(&key))), MoveStep::Refused);
     side.done(13, &ruled(4, 2));
-    // A replica that starts again knows it.
+    // The rules survive a restart.
     side.rig = side.rig.restart();
     side.done(14, &ruled(5, 2));
 }
 
 #[test]
-fn keys_that_would_change_their_place_are_found_also_in_the_past() {
+fn relocated_keys_are_found_in_current_state_and_history() {
     let mut side = Side::new(1, 0..16);
     assert_eq!(found(&side, 0), None);
     let key = key(3, 0);
@@ -81,6 +81,10 @@ fn keys_that_would_change_their_place_are_found_also_in_the_past() {
     let mut delete = put(2, &key, "", 0);
     delete.action = Some(caucus_api::WriteAction::Delete(Default::default()));
     side.done(11, &delete);
-    assert_eq!(found(&side, 11), Some(key), "a watch may begin there");
+    assert_eq!(
+        found(&side, 11),
+        Some(key),
+        "a watch may start at the compacted revision"
+    );
     assert_eq!(found(&side, 12), None);
 }

@@ -1,4 +1,5 @@
-//! An operation costs what it returns or changes. Each test counts engine work at two sizes of the store.
+//! Tests that an operation's cost is proportional to what it returns or changes. Each test counts engine work at two
+//! store sizes.
 
 use bytes::Bytes;
 use caucus_api::shard::range_read::Order;
@@ -15,9 +16,9 @@ use super::moves::{self, move_vnodes, vnode};
 use super::pods::{DIRECTORY, Pods, VALUE_BYTES, key, page, put, span, value};
 
 pub(super) const SIZES: [usize; 2] = [200, 1600];
-/// A packed value with its engine key.
+/// The maximum size of a packed value with its engine key.
 pub(super) const PACKED_BYTES_MAX: usize = VALUE_BYTES / 4 + 100;
-/// A head with its engine key.
+/// The maximum size of a head with its engine key.
 const HEAD_BYTES_MAX: usize = 80;
 
 type Operation = fn(&mut Pods);

@@ -1,4 +1,4 @@
-//! Nodes of ZooKeeper's clients: each rule in the shortest history that shows it, and what must hold after any.
+//! Tests of znodes: each rule with a minimal history, and the invariants after any history.
 
 use std::collections::BTreeMap;
 
@@ -19,12 +19,12 @@ use super::super::{Refusal, Verdict};
 use super::harness::{Entry, Rig};
 use super::history::{History, VNODES, command, owned, rules};
 
-/// A tree in a replica of its own, with a session.
+/// A znode tree in its own replica, with a session.
 struct Tree {
     rig: Rig,
     root: Bytes,
     revision: u64,
-    /// A lease that is at home where the tree is.
+    /// A lease homed in the tree's vnode.
     session: u64,
     attach: u64,
     ids: Vec<ZnodeId>,
@@ -149,7 +149,7 @@ impl Tree {
         }
     }
 
-    /// The paths that were created; or the step that was refused, and why.
+    /// Returns the created paths, or the index of the rejected step and the reason.
     fn run(&mut self, steps: Vec<ZnodeStep>) -> Result<Vec<String>, (u32, ZnodeRefusal)> {
         let done = self.done(steps);
         match done.refusal() {
@@ -171,7 +171,7 @@ impl Tree {
         }
     }
 
-    /// Ends the session as its home does.
+    /// Ends the session as its home group would.
     fn end(&mut self) {
         let keys = self.records();
         let mine = keys
@@ -202,7 +202,7 @@ impl Tree {
             .collect()
     }
 
-    /// What is known of each node's children is what there is.
+    /// Checks that each znode's child count matches its actual children.
     fn check(&self) {
         let records = self.records();
         let mut children: BTreeMap<Bytes, u32> = BTreeMap::new();
@@ -222,12 +222,16 @@ impl Tree {
                 assert_eq!(directory.children, found, "{key:?}");
             }
         }
-        assert_eq!(children, BTreeMap::new(), "a node without a directory");
+        assert_eq!(
+            children,
+            BTreeMap::new(),
+            "a parent znode has no directory record"
+        );
     }
 }
 
 #[test]
-fn names_are_numbered_by_all_children_that_ever_were() {
+fn sequential_names_count_all_children_ever_created() {
     let mut tree = Tree::new();
     let made = |path: &str| Ok(vec![path.to_owned()]);
     assert_eq!(tree.run(vec![sequential("/a-")]), made("/a-0000000000"));
@@ -239,7 +243,7 @@ fn names_are_numbered_by_all_children_that_ever_were() {
 }
 
 #[test]
-fn steps_see_what_those_before_have_done_and_are_done_together_or_not_at_all() {
+fn steps_are_atomic_and_see_earlier_steps() {
     let mut tree = Tree::new();
     let steps = vec![create("/a"), create("/a/b"), create("/a/b/c")];
     assert_eq!(tree.run(steps).unwrap().len(), 3);
@@ -247,7 +251,7 @@ fn steps_see_what_those_before_have_done_and_are_done_together_or_not_at_all() {
     let before = tree.records();
     assert_eq!(tree.run(steps), Err((3, ZnodeRefusal::Exists)));
     assert_eq!(tree.records(), before);
-    // Others of the same transaction go on.
+    // Other operations of the same transaction still execute.
     let asked = [vec![create("/a")], vec![create("/d")]];
     let asked = asked.map(|steps| TxnOp::Znodes(tree.asked(steps)));
     tree.txn(asked.into()).unwrap();
@@ -256,7 +260,7 @@ fn steps_see_what_those_before_have_done_and_are_done_together_or_not_at_all() {
 }
 
 #[test]
-fn each_refusal_has_its_reason() {
+fn invalid_steps_are_rejected_with_the_right_reason() {
     let mut tree = Tree::new();
     tree.run(vec![create("/a"), create("/a/b"), ephemeral("/e")])
         .unwrap();
@@ -288,7 +292,7 @@ fn each_refusal_has_its_reason() {
 }
 
 #[test]
-fn a_session_takes_its_nodes_along_and_old_connections_write_no_more() {
+fn session_end_deletes_ephemerals_and_old_connections_are_fenced() {
     let mut tree = Tree::new();
     tree.run(vec![create("/a"), ephemeral("/a/e"), ephemeral("/f")])
         .unwrap();
@@ -315,7 +319,7 @@ fn a_session_takes_its_nodes_along_and_old_connections_write_no_more() {
 }
 
 #[test]
-fn an_acl_is_asked_where_it_stands() {
+fn acls_are_checked_on_the_right_znode() {
     let mut tree = Tree::new();
     let for_ann = ZnodeAcl {
         permissions: znode::permission::ALL,
@@ -342,7 +346,7 @@ fn an_acl_is_asked_where_it_stands() {
     for step in refused {
         assert_eq!(tree.refusal(step), ZnodeRefusal::NoRight);
     }
-    // Its own ACL doesn't keep a node: that of the one above does.
+    // A delete is checked against the parent's ACL, not the znode's own.
     tree.run(vec![with_acl(step(ZnodeStepKind::SetAcl, "/b"))])
         .unwrap();
     assert_eq!(tree.refusal(delete("/b/first")), ZnodeRefusal::NoRight);
@@ -356,7 +360,7 @@ fn an_acl_is_asked_where_it_stands() {
 }
 
 #[test]
-fn others_change_the_data_of_a_node_and_nothing_else() {
+fn other_protocols_can_change_only_znode_data() {
     let mut tree = Tree::new();
     tree.run(vec![create("/a"), ephemeral("/e")]).unwrap();
     let key = |path: &str| znode::key(&tree.root, path.as_bytes());
@@ -395,7 +399,7 @@ fn others_change_the_data_of_a_node_and_nothing_else() {
         tree.txn(vec![place(&missing)]).unwrap_err(),
         ProblemKind::Znode
     );
-    // Where there is no tree, keys are keys.
+    // Outside a tree, keys behave normally.
     let mut others = (0..).map(|number| znode::root(&format!("other{number}")));
     let model = History::new(10).model;
     let other = others
@@ -406,7 +410,7 @@ fn others_change_the_data_of_a_node_and_nothing_else() {
 }
 
 #[test]
-fn others_delete_a_tree_as_a_whole_or_not_at_all() {
+fn other_protocols_can_delete_only_a_whole_tree() {
     let mut tree = Tree::new();
     tree.run(vec![create("/a"), ephemeral("/e")]).unwrap();
     let (root, node) = (tree.root.clone(), znode::key(&tree.root, b"/a"));
@@ -430,14 +434,14 @@ fn others_delete_a_tree_as_a_whole_or_not_at_all() {
     }
     tree.txn(vec![remove(whole)]).unwrap();
     assert_eq!(tree.records(), BTreeMap::new());
-    // Another one may begin.
+    // A new tree can be created at the same root.
     assert_eq!(tree.run(vec![step(ZnodeStepKind::Found, "/")]), Ok(vec![]));
     assert_eq!(tree.refusal(create("/a")), ZnodeRefusal::None);
     tree.check();
 }
 
 #[test]
-fn containers_go_when_their_children_have_and_nodes_with_a_time_after_it() {
+fn containers_expire_when_emptied_and_ttl_znodes_after_their_ttl() {
     let mut tree = Tree::new();
     let container = ZnodeStep {
         node: ZnodeKind::Container as i32,
@@ -465,7 +469,7 @@ fn containers_go_when_their_children_have_and_nodes_with_a_time_after_it() {
 }
 
 #[test]
-fn a_tree_is_not_founded_on_other_keys() {
+fn tree_cannot_be_created_over_existing_keys() {
     let mut tree = Tree::new();
     let mut others = (0..).map(|number| znode::root(&format!("other{number}")));
     let model = History::new(10).model;
@@ -479,7 +483,7 @@ fn a_tree_is_not_founded_on_other_keys() {
 }
 
 #[test]
-fn an_imported_node_keeps_its_versions() {
+fn imported_znode_keeps_its_versions() {
     let mut tree = Tree::new();
     let record = Record {
         create_revision: 9_000_000,
@@ -511,9 +515,9 @@ fn an_imported_node_keeps_its_versions() {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(64) })]
 
-    /// Whatever is done, in whatever order: the counters agree with the nodes, and a restart changes nothing.
+    /// After any sequence of steps, the child counts match the znodes and a restart changes nothing.
     #[test]
-    fn any_history_keeps_its_counts(
+    fn child_counts_stay_consistent_in_any_history(
         steps in proptest::collection::vec((0..7u8, 0..5usize, proptest::bool::ANY), 1..60)
     ) {
         const PATHS: [&str; 5] = ["/a", "/a/b", "/a/c", "/a/b/d", "/e"];

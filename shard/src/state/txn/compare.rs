@@ -12,13 +12,13 @@ use super::view::{Trouble, View};
 use crate::state::number;
 use crate::state::versions::Needs;
 
-/// The findings of each compare of a tree in this group.
+/// Evaluates each compare of a tree in this group.
 pub(crate) fn survey(txn: &Txn, view: &View<'_>) -> Result<Vec<Compared>, Trouble> {
     let compares = tree::compares(txn).into_iter();
     compares.map(|compare| look(compare, view)).collect()
 }
 
-/// Whether a compare of the whole transaction fails, whatever other groups find.
+/// Whether a top-level compare fails regardless of the other groups' results.
 pub(crate) fn fails(txn: &Txn, view: &View<'_>) -> Result<bool, Trouble> {
     for compare in &txn.compares {
         let span = compare.span.as_ref().filter(|span| !span.range);
@@ -53,7 +53,7 @@ fn look(compare: &Compare, view: &View<'_>) -> Result<Compared, Trouble> {
     })
 }
 
-/// Whether each compare of a tree holds, after all groups have looked.
+/// Returns whether each compare of a tree holds, given the merged results of all groups.
 pub(crate) fn holds(txn: &Txn, found: &[Compared]) -> Vec<bool> {
     let compares = tree::compares(txn).into_iter().zip(found);
     compares
@@ -64,7 +64,7 @@ pub(crate) fn holds(txn: &Txn, found: &[Compared]) -> Vec<bool> {
 fn hold(compare: &Compare, found: &Compared) -> bool {
     match &compare.target {
         Some(Target::Count(count)) => related(compare.relation(), found.keys.cmp(count)),
-        // Nothing has no value to compare with.
+        // A missing key has no value to compare.
         Some(Target::Value(_) | Target::Number(_)) if found.keys == 0 => false,
         Some(_) if found.keys == 0 => holds_of(compare, &Record::default()),
         Some(_) => !found.failed,
@@ -72,7 +72,7 @@ fn hold(compare: &Compare, found: &Compared) -> bool {
     }
 }
 
-/// Whether it holds of one record.
+/// Whether a compare holds for one record.
 fn holds_of(compare: &Compare, record: &Record) -> bool {
     let of = |mine: u64, theirs: i64| {
         let mine = i64::try_from(mine).unwrap_or(i64::MAX);
@@ -80,7 +80,7 @@ fn holds_of(compare: &Compare, record: &Record) -> bool {
     };
     match &compare.target {
         Some(Target::Version(version)) => of(record.version, *version),
-        // Whether there is a key at all is still asked.
+        // The planted bug still checks that the key exists.
         Some(Target::CreateRevision(1..))
             if record.create_revision > 0 && planted::is(planted::FENCING_NOT_COMPARED) =>
         {
@@ -92,7 +92,7 @@ fn holds_of(compare: &Compare, record: &Record) -> bool {
         Some(Target::Value(value)) => related(compare.relation(), record.value.cmp(value)),
         Some(Target::Number(number)) => number::parse(&record.value)
             .is_some_and(|mine| related(compare.relation(), mine.cmp(number))),
-        // Asked of the whole span.
+        // A count applies to the whole span, not to one record.
         Some(Target::Count(_)) => true,
         None => false,
     }

@@ -18,7 +18,7 @@ use super::znode;
 use crate::state::versions::Needs;
 use crate::state::{number, record};
 
-/// The problems of operations of a tree on what stands there, each for itself.
+/// Returns the problems of a tree's operations, checking each independently against the view.
 pub(crate) fn problems(txn: &Txn, view: &View<'_>) -> Result<Vec<Problem>, caucus_engine::Error> {
     let mut problems = Vec::new();
     for step in tree::steps(txn) {
@@ -31,7 +31,7 @@ pub(crate) fn problems(txn: &Txn, view: &View<'_>) -> Result<Vec<Problem>, caucu
     Ok(problems)
 }
 
-/// The problem to be told of: as in etcd, writes on the path are checked before reads.
+/// Selects the problem to report. As in etcd, writes on the path are checked before reads.
 pub(crate) fn first_problem<'p>(
     txn: &Txn,
     path: &[bool],
@@ -84,13 +84,13 @@ fn check(step: &Step<'_>, view: &View<'_>) -> Result<(), Trouble> {
             }
         }
         Some(TxnOp::Sequence(sequence)) => sequence::check(sequence, view)?,
-        // Those are made for one group, which finds out when it executes them.
+        // These operations involve a single group, which checks them during execution.
         Some(TxnOp::Lease(_) | TxnOp::Znodes(_) | TxnOp::Txn(_)) | None => {}
     }
     Ok(())
 }
 
-/// The grant of the lease that the key will be attached to.
+/// Checks a put and returns the grant revision of the lease that the key will be attached to.
 fn may_put(place: &Place, old: Option<&Record>, view: &View<'_>) -> Result<u64, Trouble> {
     if old.is_none() && (place.keep_value || place.keep_lease) {
         return Err(Trouble::problem(ProblemKind::KeyNotFound));
@@ -107,8 +107,8 @@ fn may_put(place: &Place, old: Option<&Record>, view: &View<'_>) -> Result<u64, 
     }
 }
 
-/// Executes this group's part of the operations on a path: one answer each, empty for those that are
-/// others'. What is written stands in the view.
+/// Executes this group's share of the operations on a path. Returns one response per operation, empty for those of
+/// other groups. Writes are buffered in the view.
 pub(crate) fn answer(
     txn: &Txn,
     path: &[bool],
@@ -120,9 +120,9 @@ pub(crate) fn answer(
         .collect()
 }
 
-/// The same of a transaction that is decided. Prepare has tried all ways and found no problem on this one, and the
-/// locks keep it so, but that a past that was to be read may be compacted since. What is decided is executed in any
-/// case, each operation for itself; the answers are then `None`: nobody has them any more.
+/// Like `answer`, for a decided transaction. Prepare found no problem on this path and the locks keep it so, except
+/// that history to be read may have been compacted since. All other operations still execute in that case, and the
+/// result is `None` because the responses are unavailable.
 pub(crate) fn answer_decided(
     txn: &Txn,
     path: &[bool],
@@ -168,7 +168,7 @@ pub(super) fn execute(step: &Step<'_>, view: &mut View<'_>) -> Result<Answer, Tr
     Ok(Answer { answer })
 }
 
-/// Whether the operations on a path would change anything of what stands there.
+/// Whether the operations on a path would change the state.
 pub(crate) fn would_write(txn: &Txn, path: &[bool], view: &View<'_>) -> Result<bool, Trouble> {
     for step in tree::chosen(txn, path) {
         match &step.operation.operation {
@@ -204,7 +204,7 @@ fn read(range: &RangeRead, view: &View<'_>) -> Result<Ranged, Trouble> {
             .filter_map(|i| Some((&i.key, i.record.as_mut()?)));
         records.try_for_each(|(key, record)| view.add_value(&mut unread, key, record))
     };
-    // Values are read after the filter and the limit, unless they decide the order. Followers discard the answer.
+    // Values are read after the filter and the limit, unless they decide the order. Followers discard the response.
     let is_wanted = view.store.is_asked && !range.count_only;
     let sorts_by_value = range.target() == Target::Value;
     if is_wanted && sorts_by_value {
@@ -220,7 +220,7 @@ fn read(range: &RangeRead, view: &View<'_>) -> Result<Ranged, Trouble> {
     Ok(ranged)
 }
 
-/// See [`RangeRead::aside`]: neither what is found nor that it can't be read decides anything.
+/// Executes a [`RangeRead::aside`] read: neither its result nor its failure affects the transaction.
 fn read_aside(range: &RangeRead, view: &View<'_>) -> Result<Ranged, Trouble> {
     if !view.store.is_asked {
         return Ok(Ranged::default());
@@ -275,7 +275,7 @@ fn delete(remove: &Remove, view: &mut View<'_>) -> Result<Removed, Trouble> {
     let count = found.len() as u64;
     for (key, record) in &found {
         view.written.insert(key.clone(), None);
-        // With all others, nobody is left to count it.
+        // Only an ephemeral znode updates its parent's count. Otherwise the whole tree is being deleted.
         if record.znode.is_some() && remove.lease != 0 {
             znode::leave(key, view)?;
         }
@@ -326,7 +326,7 @@ fn changed_value(change: &Change, old: Option<&Record>) -> Result<Bytes, Problem
         Some(old) => number::parse(&old.value).ok_or(ProblemKind::NotAnInteger),
         None => Ok(0),
     };
-    // Unlike a sum, an extreme has no neutral number to begin with.
+    // Unlike a sum, a minimum or maximum does not start from 0.
     let extreme = |of: fn(i64, i64) -> i64, new: i64| match old {
         Some(_) => number().map(|old| number::format(of(old, new))),
         None => Ok(number::format(new)),

@@ -1,9 +1,9 @@
-//! Locks of prepared transactions; wait-die settles who waits for whom.
+//! The locks of prepared transactions, with wait-die deadlock prevention.
 //!
-//! Keys that a transaction compares and reads are locked *shared*: others may read them and not write them. Those that
-//! it writes in either branch are locked *exclusive*: readers wait as well. A transaction that meets a lock is
-//! refused; the leader lets the older of two wait and the younger give up (Rosenkrantz, Stearns and Lewis,
-//! System Level Concurrency Control for Distributed Database Systems, 1978).
+//! Keys that a transaction compares or reads are locked *shared*: others may read but not write them. Keys that it
+//! writes in either branch are locked *exclusive*: readers wait too. A transaction that conflicts with a lock is
+//! rejected, and the leader then lets it wait if it is the older of the two and aborts it otherwise (Rosenkrantz,
+//! Stearns and Lewis, System Level Concurrency Control for Distributed Database Systems, 1978).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,15 +12,15 @@ use bytes::Bytes;
 use caucus_planted as planted;
 use foldhash::{HashMap, HashMapExt};
 
-/// The keys and ranges that one operation touches.
+/// The keys and ranges that one operation accesses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ReadWriteSet {
-    /// Whether the key is written.
+    /// The keys, each with whether it is written.
     keys: HashMap<Bytes, bool>,
     ranges: Vec<Stretch>,
 }
 
-/// A range, with an empty `end` for an open one.
+/// A key range. An empty `end` means unbounded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Stretch {
     start: Bytes,
@@ -63,7 +63,7 @@ impl ReadWriteSet {
         });
     }
 
-    /// Takes in all that another one touches.
+    /// Adds all keys and ranges of another set.
     pub(crate) fn extend(&mut self, other: &ReadWriteSet) {
         for (key, writes) in &other.keys {
             self.key(key, *writes);
@@ -71,7 +71,7 @@ impl ReadWriteSet {
         self.ranges.extend_from_slice(&other.ranges);
     }
 
-    /// Whether anything that `reads` touches may be written.
+    /// Whether this set may write anything that `reads` accesses.
     pub(crate) fn clashes_with_reads(&self, reads: &ReadWriteSet) -> bool {
         reads.keys.keys().any(|key| self.writes_key(key))
             || reads
@@ -99,7 +99,7 @@ impl ReadWriteSet {
                 .any(|range| range.writes && range.meets(start, end))
     }
 
-    /// Whether the two can't go on beside each other: one writes what the other touches.
+    /// Whether two sets conflict: one writes what the other accesses.
     pub(crate) fn clashes(&self, other: &ReadWriteSet) -> bool {
         let key_with = |key: &Bytes, writes: bool| {
             other.keys.get(key).is_some_and(|theirs| writes || *theirs)
@@ -125,9 +125,9 @@ impl ReadWriteSet {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Locks {
     held: BTreeMap<u64, Held>,
-    /// Attempts by the keys they lock: most operations touch keys that nobody locks.
+    /// The attempts that lock each key. Most operations access only unlocked keys.
     keys: HashMap<Bytes, Vec<u64>>,
-    /// Attempts that lock ranges.
+    /// The number of attempts that lock ranges.
     ranged: usize,
 }
 
@@ -136,16 +136,16 @@ struct Held {
     priority: u64,
     floor: u64,
     set: Arc<ReadWriteSet>,
-    /// See [`Locks::ends`].
+    /// Whether the attempt's commit or abort is queued; see [`Locks::ends`].
     is_ending: bool,
 }
 
-/// A lock that is in the way.
+/// The holder of a conflicting lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Holder {
-    /// The attempt that holds it.
+    /// The attempt that holds the lock.
     pub attempt: u64,
-    /// The revision of its request's first attempt.
+    /// The revision of the request's first attempt.
     pub priority: u64,
 }
 
@@ -162,7 +162,7 @@ impl Locks {
         set: impl Into<Arc<ReadWriteSet>>,
     ) {
         let set = set.into();
-        // Readers may not have been told yet that it ended when it stands again.
+        // An attempt may be prepared again before its end was published to readers.
         self.unlock(attempt);
         for key in set.keys.keys() {
             self.keys.entry(key.clone()).or_default().push(attempt);
@@ -177,15 +177,15 @@ impl Locks {
         self.held.insert(attempt, held);
     }
 
-    /// The end of an attempt is on its way into the log, or isn't after all. A write that comes behind it there doesn't meet
-    /// its locks; readers do until it is applied.
+    /// Sets whether an attempt's commit or abort is queued for the log. Writes that follow it in the log do not
+    /// conflict with its locks; reads do until it is applied.
     pub(crate) fn ends(&mut self, attempt: u64, is_ending: bool) {
         if let Some(held) = self.held.get_mut(&attempt) {
             held.is_ending = is_ending;
         }
     }
 
-    /// Whether an attempt keeps writes from entering the log.
+    /// Whether an attempt blocks writes from entering the log.
     pub(crate) fn stops_writes(&self, attempt: u64) -> bool {
         self.held.get(&attempt).is_some_and(|held| !held.is_ending)
     }
@@ -205,7 +205,7 @@ impl Locks {
         }
     }
 
-    /// The first lock that keeps an operation from executing.
+    /// Returns the first lock holder that blocks an operation.
     pub(crate) fn in_the_way(&self, set: &ReadWriteSet) -> Option<Holder> {
         if self.held.is_empty() {
             return None;
@@ -223,12 +223,12 @@ impl Locks {
             });
             in_the_way.min()
         });
-        // The first, as above: every replica must name the same.
+        // Take the lowest attempt, as above: every replica must report the same holder.
         let attempt = holders.min()?;
         Some(self.held.get(attempt)?.holder(*attempt))
     }
 
-    /// As [`in_the_way`](Self::in_the_way) for the write of one key.
+    /// Like [`in_the_way`](Self::in_the_way), for a write of one key.
     pub(crate) fn in_the_way_of_key(&self, key: &[u8]) -> Option<Holder> {
         if self.held.is_empty() || planted::is(planted::LOCKS_IGNORED) {
             return None;
@@ -237,12 +237,13 @@ impl Locks {
         Some(self.held.get(&attempt)?.holder(attempt))
     }
 
-    /// The first attempt that locks a key in any way, also one that is about to end.
+    /// Returns the first attempt that locks a key in any mode, including one that is ending.
     pub(crate) fn holds_key(&self, key: &[u8]) -> Option<u64> {
         self.first_on_key(key, |_| true)
     }
 
-    /// The first, whatever came first: every replica must name the same, also after a restart.
+    /// Returns the lowest matching attempt, regardless of locking order: every replica must report the same one, also
+    /// after a restart.
     fn first_on_key(&self, key: &[u8], counts: impl Fn(&Held) -> bool) -> Option<u64> {
         let by_key = self.keys.get(key).into_iter().flatten();
         let by_key = by_key.filter(|attempt| self.held.get(attempt).is_some_and(&counts));
@@ -255,23 +256,23 @@ impl Locks {
             .copied()
     }
 
-    /// The first lock that keeps a read of a key as of a revision, or of now, from going on.
+    /// Returns the first attempt that blocks a read of a key, at a revision or of the current state.
     pub(crate) fn stops_key(&self, key: &[u8], at: Option<u64>) -> Option<u64> {
         self.stops(at, |set| set.writes_key(key))
     }
 
-    /// As [`stops_key`](Self::stops_key) for a range.
+    /// Like [`stops_key`](Self::stops_key), for a range.
     pub(crate) fn stops_range(&self, start: &[u8], end: &[u8], at: Option<u64>) -> Option<u64> {
         self.stops(at, |set| set.writes_in(start, end))
     }
 
-    /// As [`stops_key`](Self::stops_key) for all that a transaction touches.
+    /// Like [`stops_key`](Self::stops_key), for everything that a transaction accesses.
     pub(crate) fn stops_all(&self, reads: &ReadWriteSet, at: Option<u64>) -> Option<u64> {
         self.stops(at, |set| set.clashes_with_reads(reads))
     }
 
-    /// A transaction commits above what was applied when it was prepared: a read at or below that
-    /// doesn't meet it.
+    /// Returns the first blocking attempt. A transaction commits above the revision that was applied when it was
+    /// prepared, so it does not block reads at or below that revision.
     fn stops(&self, at: Option<u64>, writes: impl Fn(&ReadWriteSet) -> bool) -> Option<u64> {
         let mut held = self.held.iter();
         let stops = |held: &Held| at.is_none_or(|at| at > held.floor) && writes(&held.set);
@@ -297,7 +298,7 @@ impl Held {
 mod tests {
     use super::*;
 
-    /// `a` reads the key, `a!` writes it, `a-c` and `a-c!` a range; `a-` is open.
+    /// Parses a set: `a` reads a key, `a!` writes it, `a-c` and `a-c!` are ranges, and `a-` is unbounded.
     fn read_write_set(text: &str) -> ReadWriteSet {
         let mut set = ReadWriteSet::default();
         let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
@@ -315,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn two_clash_if_one_writes_what_the_other_touches() {
+    fn sets_conflict_if_one_writes_what_the_other_accesses() {
         for (one, other, clash) in [
             ("a", "a", false),
             ("a", "a!", true),
@@ -365,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_stops_readers_and_no_writes() {
+    fn ending_attempt_blocks_reads_but_not_writes() {
         for held in ["a!", "a-c!"] {
             let mut locks = Locks::default();
             locks.lock(7, 3, 0, read_write_set(held));
@@ -388,7 +389,7 @@ mod tests {
         assert_eq!(locks.stops_key(b"a", None), Some(7));
         assert_eq!(locks.stops_key(b"a", Some(11)), Some(7));
         assert_eq!(locks.stops_key(b"a", Some(10)), None);
-        assert_eq!(locks.stops_key(b"b", None), None, "it is only read");
+        assert_eq!(locks.stops_key(b"b", None), None, "the key is only read");
         assert_eq!(locks.stops_key(b"n", None), Some(7));
         assert_eq!(locks.stops_range(b"b", b"m", None), None);
         assert_eq!(locks.stops_range(b"b", b"", None), Some(7));

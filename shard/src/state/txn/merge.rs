@@ -1,4 +1,4 @@
-//! The parts that groups give to one answer.
+//! Merges the results of several groups into one response.
 
 use bytes::Bytes;
 use caucus_api::arrange::arrange;
@@ -7,7 +7,7 @@ use caucus_api::{TxnOp, TxnOpAnswer};
 
 use super::tree;
 
-/// The findings of all groups for each compare.
+/// Merges the results of all groups for each compare.
 pub(crate) fn merge_parts<'p>(parts: impl IntoIterator<Item = &'p Part>) -> Vec<Compared> {
     let mut all: Vec<Compared> = Vec::new();
     for part in parts {
@@ -20,7 +20,7 @@ pub(crate) fn merge_parts<'p>(parts: impl IntoIterator<Item = &'p Part>) -> Vec<
     all
 }
 
-/// One answer for each operation on a path, from the answers of all groups.
+/// Merges the responses of all groups into one response per operation on a path.
 pub(crate) fn merge_answers(txn: &Txn, path: &[bool], parts: Vec<Vec<Answer>>) -> Vec<Answer> {
     let steps = tree::chosen(txn, path);
     let mut parts: Vec<_> = parts.into_iter().map(Vec::into_iter).collect();
@@ -34,8 +34,8 @@ pub(crate) fn merge_answers(txn: &Txn, path: &[bool], parts: Vec<Vec<Answer>>) -
     answers.collect()
 }
 
-/// All answers, if those of one group say them: where only others have a part in an operation, it must
-/// be one that is always answered the same.
+/// Returns all responses if one group's responses determine them. An operation that runs only in other groups must then
+/// have a constant response.
 pub(crate) fn known(txn: &Txn, path: &[bool], own: &[Answer]) -> Option<Vec<Answer>> {
     let steps = tree::chosen(txn, path);
     let answers = steps.iter().zip(own).map(|(step, own)| {
@@ -77,7 +77,7 @@ fn merge(asked: Option<&TxnOp>, kinds: Vec<TxnOpAnswer>) -> Option<TxnOpAnswer> 
             let mut ranged = arrange(range, items, count);
             ranged.more |= more;
             if range.keys_only {
-                // Only now: the order may have been that of the values.
+                // Clear the values last, because the items may be sorted by value.
                 let records = ranged
                     .items
                     .iter_mut()
@@ -97,7 +97,7 @@ fn merge(asked: Option<&TxnOp>, kinds: Vec<TxnOpAnswer>) -> Option<TxnOpAnswer> 
             all.previous.sort_by(|a, b| a.key.cmp(&b.key));
             Some(TxnOpAnswer::Removed(all))
         }
-        // Of one key, so of one group.
+        // These operations access one key, and so one group.
         Some(
             TxnOp::Place(_)
             | TxnOp::Change(_)

@@ -1,9 +1,9 @@
-//! Transactions: compares, then one of two lists of operations (a minitransaction: Aguilera et al.,
-//! Sinfonia, SOSP 2007), as a tree.
+//! Transactions: a tree of compares that each select one of two lists of operations (a minitransaction: Aguilera et
+//! al., Sinfonia, SOSP 2007).
 //!
-//! `tree` numbers what is in a tree and finds the way through it; `compare` and `execute` do a group's
-//! part of it on a [`View`]; `merge` makes one answer of the parts of several groups; `locks` says which
-//! operations have to wait for a prepared transaction.
+//! `tree` numbers the operations of a tree and finds the path through it. `compare` and `execute` run a group's share
+//! on a [`View`]. `merge` combines the results of several groups into one response. `locks` determines which operations
+//! must wait for a prepared transaction.
 //!
 //! ```text
 //!  tree ─▶ compare in each group ─▶ Compared ┐
@@ -11,9 +11,9 @@
 //!  tree ─▶ compare in each group ─▶ Compared ┘
 //! ```
 //!
-//! The same code runs in one group (all parts are its own), over groups, and when an answer is wanted
-//! again: then on the history below the transaction's revision. What is decided over groups can't be refused any
-//! more, so each group tries all ways before it says yes: `trial`.
+//! The same code runs single-group transactions, cross-group transactions, and the reconstruction of a response from
+//! the history below the transaction's revision. A decided cross-group transaction can no longer be rejected, so each
+//! group tries all paths before it votes yes; see `trial`.
 
 mod compare;
 mod execute;

@@ -1,6 +1,6 @@
-//! Keys that are numbered one after the other, by a counter beside them.
+//! Sequentially numbered keys, with a counter key in the same directory.
 //!
-//! Who puts such a key needn't know the last one: many can at the same time, and none of them is refused.
+//! A writer need not know the last number, so concurrent writers never conflict.
 
 use bytes::Bytes;
 use caucus_api::ProblemKind;
@@ -10,28 +10,28 @@ use caucus_api::shard::{Put, Record, Sequence, Sequenced};
 use super::view::{Trouble, View};
 use crate::state::{number, record};
 
-/// Decimal digits of a number in a key: as many as the highest has.
+/// The number of decimal digits in a key, enough for the highest number.
 const DIGITS: usize = 20;
 
-/// The key of a number.
+/// Returns the key for a number.
 fn key(prefix: &[u8], number: u64) -> Bytes {
     let digits = format!("{number:0DIGITS$}");
     Bytes::from([prefix, digits.as_bytes()].concat())
 }
 
-/// The longest key that it can put.
+/// Returns the longest key that the sequence can write.
 pub(super) fn widest(sequence: &Sequence) -> Bytes {
     key(&sequence.prefix, u64::MAX)
 }
 
-/// Whether it may enter a log: its keys must be in the counter's directory, or below it.
+/// Whether a sequence may enter a log: its keys must be in or below the counter's directory.
 pub(super) fn is_valid(sequence: &Sequence) -> bool {
     let last = sequence.counter.iter().rposition(|byte| *byte == b'/');
     let directory = last.map(|last| &sequence.counter[..=last]);
     directory.is_some_and(|directory| sequence.prefix.starts_with(directory)) && sequence.count > 0
 }
 
-/// Puts the next key; `None`: it is another group's.
+/// Writes the next key. Returns `None` if the sequence belongs to another group.
 pub(super) fn place(
     sequence: &Sequence,
     view: &mut View<'_>,
@@ -42,7 +42,7 @@ pub(super) fn place(
     let counter = view.get(vnode, &sequence.counter)?;
     let (first, next) = numbers(sequence, counter.as_ref()).map_err(Trouble::problem)?;
     let key = key(&sequence.prefix, first);
-    // A rule may cut the two apart; then nothing can be numbered there.
+    // A routing rule may separate the key from its counter, in which case the sequence cannot be used.
     let vnode = view.mine(&key);
     let vnode = vnode.ok_or_else(|| Trouble::problem(ProblemKind::KeyNotFound))?;
     let old = view.get(vnode, &key)?;
@@ -59,7 +59,7 @@ pub(super) fn place(
     Ok(Some(Sequenced { key, first }))
 }
 
-/// Whether it can be executed on what stands there.
+/// Checks that the sequence can execute on the view.
 pub(super) fn check(sequence: &Sequence, view: &View<'_>) -> Result<(), Trouble> {
     if let Some(vnode) = view.mine(&sequence.counter) {
         let counter = view.get(vnode, &sequence.counter)?;
@@ -68,7 +68,7 @@ pub(super) fn check(sequence: &Sequence, view: &View<'_>) -> Result<(), Trouble>
     Ok(())
 }
 
-/// The first number that it takes, and the counter after it.
+/// Returns the first number that the sequence takes, and the new counter value.
 fn numbers(sequence: &Sequence, counter: Option<&Record>) -> Result<(u64, i64), ProblemKind> {
     let first = match counter {
         Some(counter) => number::parse(&counter.value).ok_or(ProblemKind::NotAnInteger)?,

@@ -1,4 +1,4 @@
-//! The part that one group has in a transaction over several.
+//! One group's share of a cross-group transaction.
 
 use bytes::Bytes;
 use caucus_api::TxnOp;
@@ -7,14 +7,14 @@ use caucus_ring::VnodeSet;
 
 use crate::state::replica_view::Routing;
 
-/// The vnodes that a transaction has in a group; `None`: it has no part in it.
+/// Returns a transaction's vnodes in a group, or `None` if the group is not a participant.
 pub(crate) fn share(prepare: &Prepare, group: u32) -> Option<VnodeSet> {
     let mut participants = prepare.participants.iter();
     let own = participants.find(|participant| participant.group == group)?;
     VnodeSet::from_packed(&own.vnodes).ok()
 }
 
-/// Who has a part in an attempt, without what they do.
+/// Returns a Prepare with its participants but without its operations.
 pub(crate) fn without_tree(prepare: &Prepare) -> Prepare {
     Prepare {
         txn: None,
@@ -23,8 +23,8 @@ pub(crate) fn without_tree(prepare: &Prepare) -> Prepare {
     }
 }
 
-/// A transaction as the owner of some vnodes needs it: without the values that others store. All else says who has to wait
-/// for it, and which way it takes.
+/// Returns a transaction for the owner of `vnodes`, without the values that other groups store. Everything else is
+/// kept, because it determines the locks and the path.
 pub(crate) fn for_owner(txn: &Txn, vnodes: &VnodeSet, routing: &Routing) -> Txn {
     let mut txn = txn.clone();
     empty_others(&mut txn, vnodes, routing);

@@ -1,4 +1,4 @@
-//! The way through the tree of a transaction.
+//! Traversal of a transaction tree.
 
 use caucus_api::TxnOp;
 use caucus_api::limits::{
@@ -13,20 +13,20 @@ use super::{sequence, znode};
 use crate::state::leases;
 use crate::state::replica_view::Routing;
 
-/// An operation that is no transaction, with its number in the whole tree.
+/// An operation other than a nested transaction, with its number in the whole tree.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Step<'a> {
     pub(crate) number: u32,
     pub(crate) operation: &'a Operation,
 }
 
-/// Anything in a tree.
+/// A compare or an operation in a tree.
 enum Node<'a> {
     Compare(&'a Compare),
     Step(Step<'a>),
 }
 
-/// Visits a whole tree, both branches, in the order of numbering.
+/// Visits both branches of a whole tree, in numbering order.
 fn visit<'a>(txn: &'a Txn, number: &mut u32, seen: &mut dyn FnMut(Node<'a>)) {
     for compare in &txn.compares {
         seen(Node::Compare(compare));
@@ -55,7 +55,7 @@ fn visit<'a>(txn: &'a Txn, number: &mut u32, seen: &mut dyn FnMut(Node<'a>)) {
     }
 }
 
-/// All compares of a tree.
+/// Returns all compares of a tree.
 pub(crate) fn compares(txn: &Txn) -> Vec<&Compare> {
     let mut compares = Vec::new();
     visit(txn, &mut 0, &mut |node| {
@@ -66,7 +66,7 @@ pub(crate) fn compares(txn: &Txn) -> Vec<&Compare> {
     compares
 }
 
-/// All operations of a tree that are no transactions.
+/// Returns all operations of a tree except nested transactions.
 pub(crate) fn steps(txn: &Txn) -> Vec<Step<'_>> {
     let mut steps = Vec::new();
     visit(txn, &mut 0, &mut |node| {
@@ -77,7 +77,7 @@ pub(crate) fn steps(txn: &Txn) -> Vec<Step<'_>> {
     steps
 }
 
-/// The number of operations in a list, with those inside.
+/// Returns the number of operations in a list, including nested ones.
 pub(super) fn steps_of(operations: &[Operation]) -> u32 {
     let counts = operations
         .iter()
@@ -88,15 +88,15 @@ pub(super) fn steps_of(operations: &[Operation]) -> u32 {
     counts.sum()
 }
 
-/// For each transaction of the tree that is reached, in order, whether its compares hold. `held` has one
-/// value for each compare of the tree.
+/// Returns, for each transaction that is reached, in order, whether its compares hold. `held` has one value per compare
+/// of the tree.
 pub(crate) fn path(txn: &Txn, held: &[bool]) -> Vec<bool> {
     let mut path = Vec::new();
     walk(txn, held, true, &mut path);
     path
 }
 
-/// Goes through a tree, reached or not; what is left of `held` after it.
+/// Traverses a subtree, reached or not, and returns the rest of `held`.
 fn walk<'h>(txn: &Txn, held: &'h [bool], reached: bool, path: &mut Vec<bool>) -> &'h [bool] {
     let (own, mut rest) = held.split_at(txn.compares.len().min(held.len()));
     let holds = own.iter().all(|held| *held);
@@ -113,14 +113,14 @@ fn walk<'h>(txn: &Txn, held: &'h [bool], reached: bool, path: &mut Vec<bool>) ->
     rest
 }
 
-/// The operations on a path, in the order in which they are executed.
+/// Returns the operations on a path, in execution order.
 pub(crate) fn chosen<'a>(txn: &'a Txn, path: &[bool]) -> Vec<Step<'a>> {
     let mut chosen = Vec::new();
     choose(txn, &mut path.iter(), true, &mut 0, &mut chosen);
     chosen
 }
 
-/// Only the numbers go on where the tree isn't reached.
+/// Collects the chosen operations. In unreached subtrees only the numbering advances.
 fn choose<'a>(
     txn: &'a Txn,
     path: &mut std::slice::Iter<'_, bool>,
@@ -147,19 +147,19 @@ fn choose<'a>(
     }
 }
 
-/// Whether its path depends on what is found.
+/// Whether the path depends on the state.
 pub(crate) fn has_compares(txn: &Txn) -> bool {
     !compares(txn).is_empty()
 }
 
-/// The keys that a transaction reads and writes, in both branches.
+/// Returns the keys that a transaction reads and writes in either branch.
 pub(crate) fn read_write_set(txn: &Txn) -> ReadWriteSet {
     let mut set = ReadWriteSet::default();
     visit(txn, &mut 0, &mut |node| {
         let (span, writes) = match node {
             Node::Compare(compare) => (compare.span.as_ref(), false),
             Node::Step(step) => match &step.operation.operation {
-                // Also of the past: what is prepared may still commit at a revision that lies there.
+                // Include historical reads: a prepared transaction may still commit at or below their revision.
                 Some(TxnOp::Range(range)) => (range.span.as_ref(), false),
                 Some(TxnOp::Remove(remove)) => {
                     if remove.lease != 0 {
@@ -174,7 +174,7 @@ pub(crate) fn read_write_set(txn: &Txn) -> ReadWriteSet {
                     return set.key(&place.key, true);
                 }
                 Some(TxnOp::Change(change)) => return set.key(&change.key, true),
-                // Which key it will be is known when it is executed.
+                // The exact key is known only at execution.
                 Some(TxnOp::Sequence(sequence)) => {
                     set.key(&sequence.counter, true);
                     let end = prefix_end(&sequence.prefix).unwrap_or_default();
@@ -196,8 +196,8 @@ pub(crate) fn read_write_set(txn: &Txn) -> ReadWriteSet {
     set
 }
 
-/// All vnodes that a transaction touches: those of its ranges as the sender named them, those of its
-/// keys and leases by where they are.
+/// Returns all vnodes that a transaction accesses: for ranges, those that the sender named; for keys and leases, those
+/// that they route to.
 pub(crate) fn vnodes(txn: &Txn, routing: &Routing) -> Result<VnodeSet, InvalidVnodeSet> {
     let mut all = VnodeSet::new();
     let mut invalid = None;
@@ -221,7 +221,7 @@ pub(crate) fn vnodes(txn: &Txn, routing: &Routing) -> Result<VnodeSet, InvalidVn
             Some(TxnOp::Lease(step)) if leases::is_at_home(step) => {
                 all.insert(routing.ring.lease_vnode(step.id));
             }
-            // Of the group that it is sent to.
+            // This step runs in the group that it is sent to.
             Some(TxnOp::Lease(_)) => {}
             Some(TxnOp::Txn(_)) | None => {}
         },
@@ -229,7 +229,7 @@ pub(crate) fn vnodes(txn: &Txn, routing: &Routing) -> Result<VnodeSet, InvalidVn
     invalid.map_or(Ok(all), Err)
 }
 
-/// The puts that attach their keys to a lease.
+/// Returns the puts that attach their keys to a lease.
 pub(crate) fn attaching(txn: &Txn) -> impl Iterator<Item = &Put> {
     let puts = steps(txn)
         .into_iter()
@@ -242,14 +242,14 @@ pub(crate) fn attaching(txn: &Txn) -> impl Iterator<Item = &Put> {
 }
 
 const BAD_SEQUENCE: &str =
-    "a sequence takes at least one number, and its keys are in one directory with its counter";
-const BAD_NODES: &str = "a step of ZooKeeper's clients has a bad path, or too many data";
+    "a sequence must take at least one number, and its keys must be in its counter's directory";
+const BAD_NODES: &str = "a ZooKeeper operation has an invalid path or too much data";
 
 fn bad_lease() -> String {
-    format!("a lease has an id other than 0 and lives for 1 to {LEASE_TTL_S_MAX} seconds")
+    format!("a lease must have a nonzero id and a TTL of 1 to {LEASE_TTL_S_MAX} seconds")
 }
 
-/// Checks a transaction before it may enter a log; whether it may need space.
+/// Validates a transaction before it enters a log. Returns whether it may need disk space.
 pub(crate) fn check(
     txn: &Txn,
     is_key: impl Fn(&[u8]) -> bool,
@@ -257,13 +257,13 @@ pub(crate) fn check(
 ) -> Result<bool, String> {
     if depth(txn) > TXN_DEPTH_MAX {
         return Err(format!(
-            "transactions lie at most {TXN_DEPTH_MAX} deep in one another"
+            "transactions can be nested at most {TXN_DEPTH_MAX} levels deep"
         ));
     }
     let (mut nodes, mut bad, mut has_puts) = (transactions(txn), None, false);
     let mut key = |key: &[u8]| {
         if !is_key(key) {
-            bad = Some(format!("a key has 1 to {KEY_BYTES_MAX} bytes"));
+            bad = Some(format!("a key must be 1 to {KEY_BYTES_MAX} bytes long"));
         }
     };
     let (mut values, mut wrong) = (true, None);
@@ -309,16 +309,18 @@ pub(crate) fn check(
     }
     if nodes > 2 * TXN_OPERATIONS_MAX {
         return Err(format!(
-            "a transaction has at most {TXN_OPERATIONS_MAX} operations and as many compares"
+            "a transaction can have at most {TXN_OPERATIONS_MAX} operations and as many compares"
         ));
     }
     if !values {
-        return Err(format!("a value has at most {VALUE_BYTES_MAX} bytes"));
+        return Err(format!(
+            "a value must be at most {VALUE_BYTES_MAX} bytes long"
+        ));
     }
     bad.map_or(Ok(has_puts), Err)
 }
 
-/// The lease that a key is to be attached to.
+/// Returns the lease that a put attaches its key to.
 fn attaches(place: &Place) -> Option<u64> {
     let lease = place.put.as_ref().map_or(0, |put| put.lease);
     (lease != 0 && !place.keep_lease).then_some(lease)
@@ -326,14 +328,14 @@ fn attaches(place: &Place) -> Option<u64> {
 
 fn span_key(span: Option<&Span>, key: &mut dyn FnMut(&[u8])) {
     match span {
-        // A range may begin before all keys.
+        // A range may have an empty start.
         Some(span) if span.range => {}
         Some(span) => key(&span.start),
         None => key(b""),
     }
 }
 
-/// The number of transactions, with those inside.
+/// Returns the number of transactions, including nested ones.
 fn transactions(txn: &Txn) -> usize {
     let operations = txn.then.iter().chain(&txn.otherwise);
     let inner = operations.map(|operation| match &operation.operation {

@@ -1,8 +1,9 @@
-//! A transaction over groups is tried before it is decided: what is decided can't be refused any more.
+//! Dry-runs a cross-group transaction before the decision, because a decided transaction can no longer be rejected.
 //!
-//! A group doesn't know which way will be taken, as others have compares too. So both branches of each transaction in
-//! the tree are tried, each operation after those before it. What follows a transaction inside can't be tried on each
-//! of its ways, whose number doubles with each: instead nothing may depend on a key that one of them may write.
+//! A group does not know which path will be taken, because other groups have compares too. It therefore tries both
+//! branches of each transaction in the tree, each operation after its predecessors. Operations after a nested
+//! transaction cannot be tried on all of its paths, whose number grows exponentially. Instead they must not depend on a
+//! key that any of those paths may write.
 
 use bytes::Bytes;
 use caucus_api::shard::{Operation, Problem, Txn};
@@ -14,7 +15,7 @@ use super::locks::ReadWriteSet;
 use super::tree::{self, Step};
 use super::view::{Trouble, View};
 
-/// The problems of operations of a tree, wherever its path leads.
+/// Returns the problems of a tree's operations on all paths.
 pub(crate) fn troubles(txn: &Txn, view: &mut View<'_>) -> Result<Vec<Problem>, Error> {
     let mut trial = Trial::default();
     trial.all(txn, view, &mut ReadWriteSet::default())?;
@@ -23,13 +24,14 @@ pub(crate) fn troubles(txn: &Txn, view: &mut View<'_>) -> Result<Vec<Problem>, E
 
 #[derive(Default)]
 struct Trial {
-    /// Of the next operation.
+    /// The number of the next operation.
     number: u32,
     problems: Vec<Problem>,
 }
 
 impl Trial {
-    /// Tries a transaction. `unsure`: what may have been written before it, or not; afterwards also by it.
+    /// Tries a transaction. `unsure` holds the keys that may or may not have been written so far, including by this
+    /// transaction on return.
     fn all(
         &mut self,
         txn: &Txn,
@@ -73,7 +75,7 @@ impl Trial {
             let number = self.number;
             self.number += 1;
             let tried = match &operation.operation {
-                // Those are made for one group, which finds out when it executes them.
+                // Lease steps involve a single group, which checks them during execution.
                 Some(TxnOp::Lease(_)) => continue,
                 Some(asked) if needs(asked).is_some_and(|key| unsure.writes_key(key)) => {
                     Err(Trouble::problem(ProblemKind::DependsOnWay))
@@ -89,7 +91,7 @@ impl Trial {
         Ok(())
     }
 
-    /// There is no room to try them.
+    /// Reports `TooManyBytes` for operations that cannot be tried within the limit.
     fn refuse(&mut self, operations: &[Operation]) {
         let count = tree::steps_of(operations);
         let kind = ProblemKind::TooManyBytes as i32;
@@ -100,7 +102,7 @@ impl Trial {
     }
 }
 
-/// The key on whose record it depends whether an operation can be executed.
+/// Returns the key whose record determines whether an operation can execute.
 fn needs(asked: &TxnOp) -> Option<&Bytes> {
     match asked {
         TxnOp::Change(change) => Some(&change.key),

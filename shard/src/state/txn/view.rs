@@ -1,5 +1,4 @@
-//! A group's part of what a transaction sees: the state as of some moment, and over it what the
-//! transaction itself has written.
+//! A transaction's view of one group: the state at some point, overlaid with the transaction's own writes.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, btree_map};
@@ -20,22 +19,22 @@ use crate::state::replica_view::Routing;
 use crate::state::values::Stored;
 use crate::state::versions::{self, Needs, ReadAt};
 
-/// The memory of a record beside what is in it.
+/// The memory overhead of a record in addition to its contents.
 const RECORD_BYTES: usize = 128;
-/// The weight of each written key in a fork: its copy takes time, and a small request can ask for many.
+/// The charge for each written key in a fork. Copying takes time, and a small request can cause many forks.
 const FORK_BYTES: usize = 1024;
 
-/// A reason not to execute an operation.
+/// The reason an operation was not executed.
 #[derive(Debug)]
 pub(crate) enum Trouble {
-    /// The engine failed: the replica stops.
+    /// The engine failed, which stops the replica.
     Engine(Error),
-    /// It asks for what can't be.
+    /// The operation is invalid in the current state.
     Problem(Problem),
 }
 
 impl Trouble {
-    /// Of an operation that isn't numbered yet.
+    /// Creates a problem without an operation number.
     pub(super) fn problem(kind: ProblemKind) -> Trouble {
         Trouble::Problem(Problem {
             operation: 0,
@@ -43,7 +42,7 @@ impl Trouble {
         })
     }
 
-    /// The same, of the operation with a number.
+    /// Sets the operation number of a problem.
     pub(super) fn of(self, operation: u32) -> Trouble {
         match self {
             Trouble::Problem(problem) => Trouble::Problem(Problem {
@@ -61,7 +60,7 @@ impl From<Error> for Trouble {
     }
 }
 
-/// The keys of this group, and the place where they are.
+/// The local keys of a transaction and the means to read them.
 #[derive(Clone, Copy)]
 pub(crate) struct LocalStore<'a> {
     pub(crate) reader: &'a dyn Reader,
@@ -69,17 +68,17 @@ pub(crate) struct LocalStore<'a> {
     pub(crate) routing: &'a Routing,
     /// The vnodes of the transaction in this group.
     pub(crate) vnodes: &'a VnodeSet,
-    /// The vnodes that may hold anything.
+    /// The vnodes that may hold data.
     pub(crate) occupied: &'a VnodeSet,
-    /// Replaced records are gone up to here.
+    /// The compacted revision. Records replaced up to it are not retained.
     pub(crate) compacted: u64,
-    /// Records used last, as they are in `reader`; `None` where nobody keeps them.
+    /// The write cache, consistent with `reader`; `None` outside the state machine.
     pub(crate) cache: Option<&'a RecordCache>,
-    /// The same as readers have them, for who reads the engine itself and no snapshot of it.
+    /// The read cache, for callers that read the live engine rather than a snapshot.
     pub(crate) records: Option<&'a KnownRecords>,
-    /// Whether somebody waits for the answers: what is read for them alone needn't be read otherwise.
+    /// Whether a caller is waiting for the responses. If not, reads that only serve the responses are skipped.
     pub(crate) is_asked: bool,
-    /// The leases as they are; `None` where the past is read: what was done to them then was possible.
+    /// The current leases; `None` for historical reads, whose lease operations are known to have succeeded.
     pub(crate) leases: Option<&'a LeaseTable>,
 }
 
@@ -110,7 +109,7 @@ impl LocalStore<'_> {
     }
 }
 
-/// Where the records of a range come from, in the order of keys.
+/// The source of a range's records, in key order.
 enum Source<'a> {
     Known(btree_map::IntoIter<Bytes, Record>),
     Engine(Box<RangeScan<'a>>),
@@ -128,7 +127,7 @@ impl Source<'_> {
 /// The heads whose values have not been read.
 pub(super) type Unread = BTreeMap<Bytes, Stored>;
 
-/// The record without a separately stored value, which is noted as unread.
+/// Returns the record without its separately stored value, and adds it to `unread`.
 fn defer(unread: &mut Unread, key: &Bytes, stored: Stored) -> Record {
     if stored.is_separate() {
         unread.insert(key.clone(), stored.clone());
@@ -140,13 +139,13 @@ fn defer(unread: &mut Unread, key: &Bytes, stored: Stored) -> Record {
 pub(crate) struct View<'a> {
     pub(crate) store: LocalStore<'a>,
     pub(crate) when: ReadAt,
-    /// The revision of what it writes.
+    /// The revision of the transaction's writes.
     pub(crate) revision: u64,
-    /// Its own writes: each key's record from then on.
+    /// The transaction's writes: the new record of each key.
     pub(crate) written: BTreeMap<Bytes, Option<Record>>,
-    /// Its changes of leases.
+    /// The transaction's lease changes.
     pub(crate) leases: LeaseChanges,
-    /// Bytes of keys and values that it may still read.
+    /// The remaining read budget, in bytes of keys and values.
     room: Cell<usize>,
 }
 
@@ -162,14 +161,14 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The same with less room.
+    /// Sets a smaller read budget.
     #[must_use]
     pub(crate) fn within(self, bytes: usize) -> View<'a> {
         self.room.set(bytes);
         self
     }
 
-    /// The same for what is decided: its limit was kept when it was prepared.
+    /// Creates an unlimited view for a decided transaction, whose limit was enforced at Prepare.
     pub(crate) fn decided(store: LocalStore<'a>, revision: u64) -> View<'a> {
         View {
             room: Cell::new(usize::MAX),
@@ -177,7 +176,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Another one from here on, for a way that may not be taken; `None`: there is no room for that.
+    /// Forks the view for a branch that may not be taken. Returns `None` if the budget does not cover the copy.
     pub(super) fn fork(&self) -> Option<View<'a>> {
         let room = self
             .room
@@ -191,12 +190,12 @@ impl<'a> View<'a> {
         })
     }
 
-    /// Reads in a fork count here too.
+    /// Charges a fork's reads to this view.
     pub(super) fn join(&self, fork: &View<'_>) {
         self.room.set(fork.room.get());
     }
 
-    /// Reads something that doesn't count.
+    /// Runs a read that is not charged to the budget.
     pub(super) fn aside<T>(&self, read: impl FnOnce() -> T) -> T {
         let room = self.room.replace(TXN_BYTES_MAX);
         let read = read();
@@ -204,8 +203,8 @@ impl<'a> View<'a> {
         read
     }
 
-    /// Charges a record to the transaction's limit. The value counts even if it is not read: the limit is part of the replicated
-    /// behaviour, so it must not depend on the layout.
+    /// Charges a record to the transaction's budget. The value counts even if it is not read: the limit is part of the
+    /// replicated behaviour, so it must not depend on the layout.
     fn take(&self, key: &[u8], stored: &Stored) -> Result<(), Trouble> {
         let content_type = &stored.record.content_type;
         let bytes = RECORD_BYTES + key.len() + stored.value_bytes() + content_type.len();
@@ -217,13 +216,13 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The vnode of a key, if it is this group's part.
+    /// Returns the vnode of a key if it is in this group's share.
     pub(crate) fn mine(&self, key: &[u8]) -> Option<Vnode> {
         let vnode = self.store.routing.vnode(key);
         self.store.vnodes.contains(vnode).then_some(vnode)
     }
 
-    /// The record of a key of this group, as the transaction sees it.
+    /// Returns the record of a local key, as the transaction sees it.
     pub(crate) fn get(&self, vnode: Vnode, key: &[u8]) -> Result<Option<Record>, Trouble> {
         self.get_needed(vnode, key, Needs::Value)
     }
@@ -240,7 +239,7 @@ impl<'a> View<'a> {
         Ok(found.transpose()?)
     }
 
-    /// Finds and charges a record, as the transaction sees it or as it was.
+    /// Finds and charges a record, either as the transaction sees it or at an earlier revision.
     fn find(
         &self,
         vnode: Vnode,
@@ -257,7 +256,7 @@ impl<'a> View<'a> {
         Ok(found)
     }
 
-    /// The record of a key, for nothing but the answer: nothing that is decided may depend on it, not even on its size.
+    /// Returns a record for the response only. No decision may depend on it, not even on its size.
     pub(super) fn get_to_tell(&self, key: &[u8]) -> Result<Option<Record>, Error> {
         let vnode = self.mine(key).filter(|_| self.store.is_asked);
         match (vnode, self.written.get(key)) {
@@ -271,7 +270,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// As of when a read is that names a revision, or none.
+    /// Resolves the optional revision of a read to a point in time.
     fn moment(&self, at: Option<i64>) -> Result<(Option<u64>, ReadAt), Trouble> {
         let at = match at.map(u64::try_from) {
             Some(Ok(at)) => Some(at),
@@ -288,8 +287,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The records of a span in this group, as the transaction sees them or as of a revision; no more than the
-    /// first `enough`.
+    /// Returns at most the first `enough` local records of a span, as the transaction sees them or at a revision.
     pub(crate) fn collect(
         &self,
         span: &Span,
@@ -306,7 +304,7 @@ impl<'a> View<'a> {
         Ok(found)
     }
 
-    /// Completes a record of [`collect_heads`](Self::collect_heads).
+    /// Loads the value of a record from [`collect_heads`](Self::collect_heads).
     pub(super) fn add_value(
         &self,
         unread: &mut Unread,
@@ -350,7 +348,7 @@ impl<'a> View<'a> {
         let vnodes = named
             .intersection(self.store.vnodes)
             .intersection(self.store.occupied);
-        // What is written may remove as many of those that are found.
+        // Read extra records, because each buffered write may delete one of them.
         let enough = enough.unwrap_or(usize::MAX);
         let wanted = enough.saturating_add(self.written.len());
         let directory = self.directory(span, at, &named);
@@ -386,7 +384,7 @@ impl<'a> View<'a> {
             unread.retain(|key, _| !self.written.contains_key(key));
         }
         if let Some(last) = last {
-            // Behind it there may be others before what is written.
+            // Beyond the last key read, unread records may precede the buffered writes.
             found.retain(|key, _| *key <= last);
         }
         while found.len() > enough {
@@ -408,7 +406,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The directory that a span is, where the state machine itself reads all of it as it is.
+    /// Returns the cache and directory name if the state machine is reading one whole directory in the current state.
     fn directory<'s>(
         &self,
         span: &'s Span,
@@ -416,13 +414,13 @@ impl<'a> View<'a> {
         named: &VnodeSet,
     ) -> Option<(&'a RecordCache, &'s Bytes)> {
         let is_now = at.is_none() && matches!(self.when, ReadAt::Now);
-        // In one vnode, so all of its keys are here.
+        // The span is in one local vnode, so all its keys are here.
         let is_here = named.len() == 1 && named.is_subset(self.store.vnodes);
         let cache = self.store.cache.filter(|_| is_now && is_here)?;
         Some((cache, directories::directory(span)?))
     }
 
-    /// The grant of the lease that a put attaches its key to.
+    /// Checks that a put may attach its key, and returns the grant revision of its lease.
     pub(super) fn may_attach(&self, put: &Put) -> Result<u64, Trouble> {
         match self.store.leases {
             Some(table) => self.leases.may_attach(table, put).map_err(Trouble::problem),
@@ -430,7 +428,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// When the lease of a session was granted, for which the connection with this number speaks.
+    /// Returns the grant revision of a session's lease, if `attach` identifies its current connection.
     pub(super) fn session(&self, id: u64, attach: u64) -> Result<u64, ZnodeRefusal> {
         match self.store.leases {
             Some(table) if id != 0 => self.leases.session(table, id, attach),
@@ -438,7 +436,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Executes a step of a lease; `None`: it is another group's.
+    /// Executes a lease step. Returns `None` if it belongs to another group.
     pub(super) fn lease(&mut self, step: &LeaseStep) -> Result<Option<LeaseStepped>, Trouble> {
         let mine = |vnode| self.store.vnodes.contains(vnode);
         if leases::is_at_home(step) && !mine(self.store.routing.ring.lease_vnode(step.id)) {
@@ -476,8 +474,7 @@ impl<'a> View<'a> {
     }
 }
 
-/// Whether keys of this group are attached to a lease when what is written has taken the place of what was. `attached`: so
-/// many were before.
+/// Whether any local key is attached to a lease after the buffered writes. `attached` is the count before them.
 fn has_keys(
     store: &LocalStore<'_>,
     written: &BTreeMap<Bytes, Option<Record>>,

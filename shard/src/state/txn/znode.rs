@@ -1,8 +1,8 @@
-//! What ZooKeeper's clients do to the nodes of their tree, and what others may do to them.
+//! Znode operations of ZooKeeper clients, and the restrictions on other clients in a znode tree.
 //!
-//! The rules are asked here, where the log has brought all that came before: many can create children of one node at the same
-//! time, and none of them has to try again. A node and what is known of its children are two keys, so that its data aren't
-//! written again for each child; and a watch of its children is one of a single key.
+//! The rules are checked in the state machine, in log order, so many clients can create children of one znode
+//! concurrently without retries. A znode and its child metadata are two keys: the data is not rewritten for each child,
+//! and a child watch is a watch of a single key.
 
 use bytes::Bytes;
 use caucus_api::limits::VALUE_BYTES_MAX;
@@ -18,7 +18,7 @@ use super::view::{Trouble, View};
 use crate::state::leases;
 use crate::state::versions::Needs;
 
-/// Every tree has these. The second is what the first one's only child is called; nobody deletes them.
+/// The znodes that every tree starts with, each with its number of children. They are never deleted.
 const FOUNDED: [(&str, u32); 4] = [
     ("/", 1),
     ("/zookeeper", 2),
@@ -26,7 +26,7 @@ const FOUNDED: [(&str, u32); 4] = [
     ("/zookeeper/quota", 0),
 ];
 
-/// A reason to stop at a step.
+/// The reason a step failed.
 enum Halt {
     Refused(ZnodeRefusal),
     Trouble(Trouble),
@@ -44,17 +44,17 @@ impl From<ZnodeRefusal> for Halt {
     }
 }
 
-/// What is done so far.
+/// The execution state of a list of steps.
 struct Act<'v, 'a> {
     asked: &'v Znodes,
     view: &'v mut View<'a>,
-    /// The writes in the view that it has replaced, newest last.
+    /// The undo log: the view's previous writes, newest last.
     before: Vec<(Bytes, Option<Option<Record>>)>,
-    /// When the session's lease was granted.
+    /// The grant revision of the session's lease.
     grant: u64,
 }
 
-/// Does all steps or none; `None`: they are another group's.
+/// Executes all steps atomically. Returns `None` if the tree belongs to another group.
 pub(super) fn execute(asked: &Znodes, view: &mut View<'_>) -> Result<Option<ZnodesDone>, Trouble> {
     if view.mine(&asked.root).is_none() {
         return Ok(None);
@@ -96,7 +96,7 @@ impl Act<'_, '_> {
     fn get(&self, key: &Bytes) -> Result<Option<Record>, Trouble> {
         match self.view.mine(key) {
             Some(vnode) => self.view.get(vnode, key),
-            // A rule cuts the tree apart: nothing can be done in it.
+            // A routing rule splits the tree across vnodes, which makes it unusable.
             None => Err(Trouble::problem(ProblemKind::KeyNotFound)),
         }
     }
@@ -171,7 +171,7 @@ impl Act<'_, '_> {
         Ok((record, *znode))
     }
 
-    /// What is known of a node's children: the node itself is asked only before it has had any.
+    /// Returns a znode's child metadata. The znode itself is read only if it never had children.
     fn parent(&self, path: &[u8]) -> Result<Directory, Halt> {
         let directory = self.get(&znode::directory(&self.asked.root, path))?;
         if let Some(directory) = directory.and_then(|record| record.directory) {
@@ -243,7 +243,7 @@ impl Act<'_, '_> {
         })
     }
 
-    /// Notes that a child has come or gone.
+    /// Records that a child was created or deleted.
     fn count(&mut self, path: &[u8], directory: Directory, is_new: bool) -> Result<(), Halt> {
         let key = znode::directory(&self.asked.root, path);
         let old = self.get(&key)?;
@@ -252,7 +252,7 @@ impl Act<'_, '_> {
         Ok(())
     }
 
-    /// The node has the right version, and whoever asks may delete it.
+    /// Deletes a znode. The caller has checked its version and the permission.
     fn remove(&mut self, path: &Bytes, node: &Znode) -> Result<ZnodeDone, Halt> {
         let root = &self.asked.root;
         let below = znode::directory(root, path);
@@ -274,7 +274,7 @@ impl Act<'_, '_> {
         Ok(ZnodeDone::default())
     }
 
-    /// Writes a node anew, with other data or another ACL.
+    /// Rewrites a znode with new data or a new ACL.
     fn replace(&mut self, step: &ZnodeStep, old: Record, znode: Znode) -> Result<ZnodeDone, Halt> {
         let record = Record {
             mod_revision: self.view.revision,
@@ -310,7 +310,8 @@ impl Act<'_, '_> {
         self.replace(step, old, znode)
     }
 
-    /// Whoever asks has seen it a while ago: it may have children again, or new data.
+    /// Deletes an expired znode. The condition is checked again, because the znode may have new children or data by
+    /// this time.
     fn expire(&mut self, step: &ZnodeStep) -> Result<ZnodeDone, Halt> {
         let (_, znode) = self.node(&step.path)?;
         let directory = self.get(&znode::directory(&self.asked.root, &step.path))?;
@@ -356,7 +357,7 @@ impl Act<'_, '_> {
             };
             self.set(znode::key(&root, path.as_bytes()), Some(record));
             if children > 0 {
-                // They count as there from the beginning, so the first number of a child is 0.
+                // Built-in children do not count as created, so the first sequence number is 0.
                 let directory = Directory {
                     children,
                     ..Directory::default()
@@ -389,7 +390,7 @@ fn new(revision: u64) -> Record {
     }
 }
 
-/// Revisions and leases of another store mean nothing here.
+/// Replaces the revisions and clears the lease of an imported record, because they belong to another store.
 fn imported(record: Record, revision: u64) -> Record {
     let mut record = Record {
         create_revision: revision,
@@ -428,7 +429,7 @@ fn has_version(step: &ZnodeStep, found: i32) -> Result<(), ZnodeRefusal> {
     }
 }
 
-/// What is known of a node's children after one has come or gone.
+/// Returns a znode's child metadata after a child was created or deleted.
 fn counted(old: Option<Record>, directory: Directory, is_new: bool, revision: u64) -> Record {
     let directory = Directory {
         created: directory.created.wrapping_add(u32::from(is_new)),
@@ -452,7 +453,7 @@ fn counted(old: Option<Record>, directory: Directory, is_new: bool, revision: u6
     }
 }
 
-/// A node goes with its session: its parent has a child less.
+/// Decrements the parent's child count when an ephemeral znode is deleted with its session.
 pub(super) fn leave(key: &Bytes, view: &mut View<'_>) -> Result<(), Trouble> {
     let Some(above) = znode::directory_above(key) else {
         return Ok(());
@@ -469,7 +470,7 @@ pub(super) fn leave(key: &Bytes, view: &mut View<'_>) -> Result<(), Trouble> {
     Ok(())
 }
 
-/// Whether there is a tree that a key would be in: then only its clients make and remove keys there.
+/// Whether a key lies in an existing znode tree, where only ZooKeeper clients may create and delete keys.
 pub(crate) fn is_kept<E>(
     key: &[u8],
     get: impl FnOnce(&Bytes) -> Result<Option<Record>, E>,
@@ -480,7 +481,7 @@ pub(crate) fn is_kept<E>(
     }
 }
 
-/// Refuses what others want to put where a tree is, but for a node's data.
+/// Rejects puts by other clients in a znode tree, except updates of a znode's data.
 pub(super) fn may_put(
     key: &Bytes,
     old: Option<&Record>,
@@ -497,7 +498,7 @@ pub(super) fn may_put(
     }
 }
 
-/// Whether a tree would lose this record and keep others, if a span were deleted: only a whole one may be.
+/// Whether deleting a span would remove this record but only part of its tree. Only a whole tree may be deleted.
 pub(super) fn is_torn((key, record): (&Bytes, &Record), span: &Span) -> bool {
     if !znode::is_part(record) {
         return false;
@@ -508,7 +509,7 @@ pub(super) fn is_torn((key, record): (&Bytes, &Record), span: &Span) -> bool {
     !is_whole
 }
 
-/// The keys that steps read and write.
+/// Adds the keys that the steps read and write to `set`.
 pub(super) fn touch(asked: &Znodes, set: &mut ReadWriteSet) {
     let root = &asked.root;
     if asked.session != 0 {
@@ -532,7 +533,7 @@ pub(super) fn touch(asked: &Znodes, set: &mut ReadWriteSet) {
             }
             ZnodeStepKind::Create | ZnodeStepKind::Delete | ZnodeStepKind::Expire => {
                 match step.is_sequential {
-                    // Its name is known when it is executed.
+                    // The exact name is known only at execution.
                     true => set.range(&node, &prefix_end(&node).unwrap_or_default(), true),
                     false => set.key(&node, true),
                 }
@@ -547,7 +548,7 @@ pub(super) fn touch(asked: &Znodes, set: &mut ReadWriteSet) {
     }
 }
 
-/// What is written beside a node that goes with its session.
+/// Adds the parent's child metadata, which the deletion of an ephemeral znode also writes.
 pub(super) fn touch_above(removed: Option<&Span>, set: &mut ReadWriteSet) {
     let key = removed.map(|span| &span.start);
     let key = key.filter(|key| znode::root_of(key).is_some());
@@ -556,7 +557,7 @@ pub(super) fn touch_above(removed: Option<&Span>, set: &mut ReadWriteSet) {
     }
 }
 
-/// Whether steps may enter a log.
+/// Whether the steps may enter a log.
 pub(super) fn is_valid(asked: &Znodes, is_key: impl Fn(&[u8]) -> bool) -> bool {
     let is_step = |step: &ZnodeStep| {
         let is_path = match step.kind() {
@@ -565,7 +566,7 @@ pub(super) fn is_valid(asked: &Znodes, is_key: impl Fn(&[u8]) -> bool) -> bool {
             ZnodeStepKind::None => return true,
             _ => step.path.starts_with(b"/"),
         };
-        // With the longest number behind it, and the longest that stands before it.
+        // Check the path with the longest key prefix and a sequence suffix.
         let longest = [&znode::due(&asked.root, &step.path)[..], &[b'0'; 10]].concat();
         let imported = step.record.as_ref().map_or(0, |record| record.value.len());
         is_path && is_key(&longest) && step.data.len().max(imported) <= VALUE_BYTES_MAX
@@ -573,7 +574,7 @@ pub(super) fn is_valid(asked: &Znodes, is_key: impl Fn(&[u8]) -> bool) -> bool {
     znode::is_root(&asked.root) && asked.steps.iter().all(is_step)
 }
 
-/// Whether any step needs space.
+/// Whether any step needs disk space.
 pub(super) fn grows(asked: &Znodes) -> bool {
     let mut steps = asked.steps.iter();
     steps.any(|step| !matches!(step.kind(), ZnodeStepKind::Delete | ZnodeStepKind::Expire))

@@ -1,4 +1,4 @@
-//! The fate of the writes of an entry: answers, a new revision, a wait for a lock.
+//! Handles the verdicts of an entry: each write gets a reply, is requeued for a new revision, or waits for a lock.
 
 use caucus_api::shard::{Answer, Outcome, TxnDone};
 use caucus_api::{Failure, OutcomeKind, ReplyBody};
@@ -12,8 +12,8 @@ use crate::txn::TxnCoordinator;
 use crate::write::inflight::Ticket;
 use crate::write::job::{Step, WriteJob};
 
-/// Waits for the answer to an entry. Whose deadline passes meanwhile is told that the outcome is
-/// unknown, and leaves a gap.
+/// Waits for the result of an entry. A write whose deadline passes first fails with an unknown outcome and leaves
+/// `None` in its position.
 pub(super) async fn answered<T>(
     jobs: Vec<WriteJob>,
     answer: impl Future<Output = T>,
@@ -36,7 +36,7 @@ pub(super) async fn answered<T>(
     }
 }
 
-/// Answers the writes of an entry that still wait.
+/// Replies to the writes of an entry that are still waiting.
 pub(super) fn finish(
     jobs: Vec<Option<WriteJob>>,
     result: Result<caucus_raft::Reply, ProposeError>,
@@ -50,14 +50,14 @@ pub(super) fn finish(
                 ticket.settle();
                 return answer(jobs, applied, txns, meters);
             }
-            None => Failure::Internal("an entry was answered with nothing".to_owned()),
+            None => Failure::Internal("a log entry returned no result".to_owned()),
         },
         Err(ProposeError::NotLeader { leader }) => {
             ticket.settle();
             Failure::NotLeader { leader }
         }
         Err(ProposeError::Unknown) => Failure::Unavailable {
-            reason: "leadership was lost while the write was under way".to_owned(),
+            reason: "leadership was lost while the write was in flight".to_owned(),
             unknown: true,
         },
         Err(ProposeError::Stopped(reason)) => Failure::Unavailable {
@@ -82,10 +82,10 @@ fn answer(
         let Some(mut job) = job else {
             continue;
         };
-        // Also with a refusal: who was refused as too old must learn how old.
+        // Rejections carry the revision too, because a caller whose request has expired needs it.
         job.caller.at_least = job.caller.at_least.max(applied.highest);
         match verdict {
-            // By another attempt of the request: the driver reads what that answered.
+            // Another attempt executed the request, so the driver reconstructs its response.
             Verdict::Done(outcome) if matches!(job.step, Some(Step::Settle { .. })) => {
                 tell_committed(job, outcome.revision, Vec::new(), None);
             }
@@ -132,7 +132,7 @@ fn answer(
             Verdict::Stepped => job.caller.answer(ReplyBody::Outcome(Outcome::default()), 0),
             Verdict::Refused(refusal) => {
                 if let Refusal::Locked(holder) = refusal {
-                    // Whatever was to end it hasn't come before this.
+                    // The holder's commit or abort did not precede this write after all.
                     txns.prepared().ends(holder.attempt, false);
                 }
                 refuse(job, refusal, txns, meters);
@@ -141,7 +141,7 @@ fn answer(
     }
 }
 
-/// `None`: the answers aren't known any more.
+/// Replies that a transaction has committed. `None` means that its responses are unavailable.
 fn tell_committed(job: WriteJob, revision: u64, path: Vec<bool>, answers: Option<Vec<Answer>>) {
     let forgotten = answers.is_none();
     let done = TxnDone {
@@ -160,7 +160,7 @@ pub(super) fn refuse(job: WriteJob, refusal: Refusal, txns: &TxnCoordinator, met
         Refusal::Locked(holder) => {
             meters.write_locked.increment(1);
             match job.step {
-                // It holds locks elsewhere: the younger ends, so that no two wait for each other.
+                // Wait-die: the transaction holds locks elsewhere, so the younger one aborts to prevent a deadlock.
                 Some(Step::Join { priority, .. } | Step::Settle { priority })
                     if priority >= holder.priority =>
                 {
@@ -180,9 +180,9 @@ pub(super) fn refuse(job: WriteJob, refusal: Refusal, txns: &TxnCoordinator, met
         Refusal::Moved => Failure::Moved { epoch: 0 },
         Refusal::Expired => Failure::Expired,
         Refusal::Rules => Failure::Rules,
-        Refusal::Malformed => Failure::Invalid("the write cannot be read".to_owned()),
+        Refusal::Malformed => Failure::Invalid("failed to decode the write".to_owned()),
         Refusal::NameTaken => Failure::NameTaken,
-        Refusal::Full => Failure::Busy("transactions over several groups".to_owned()),
+        Refusal::Full => Failure::Busy("cross-group transactions".to_owned()),
     };
     meters.refused.increment(1);
     job.caller.fail(failure);

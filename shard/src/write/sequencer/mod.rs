@@ -1,18 +1,18 @@
-//! The sequencer of one group: gathers writes, gets revisions for them, proposes one entry.
+//! The sequencer of one group: batches writes, gets revisions for them, and proposes one entry per batch.
 //!
 //! ```text
-//!  queue ─▶ gather all that waits ─▶ ticket ─▶ ask for a block ─▶ propose ─▶ (reply) settle, answer
-//!             ▲                         │ no answer in time: void, ask anew         │
-//!             └──────── overtaken: a new revision ◀─────────────────────────────────┘
+//!  queue ─▶ gather a batch ─▶ ticket ─▶ request a block ─▶ propose ─▶ (result) settle, reply
+//!             ▲                            │ timeout: abandon, request again     │
+//!             └──────── overtaken: a new revision ◀──────────────────────────────┘
 //! ```
 //!
-//! Rules (protocols.md §2): a batch is closed before its ask is sent, and a grant serves only that
-//! batch, in the term in which it was asked for. Everything that carries a revision leaves through this
-//! task, in one order. While a block or an entry is under way the next batch gathers, which is all the
-//! batching there is. A write that is not proposed was not applied, and its sender is told so; one
-//! that was proposed and not answered is unknown, and its sender asks again under the same id. A write
-//! whose deadline passes is answered then if it is in a batch, and when its turn comes if it is in the
-//! queue.
+//! Rules (protocols.md §2): a batch is closed before its oracle request is sent, and a grant serves only that batch, in
+//! the term of the request. Everything that carries a revision is proposed by this task, in one order. The next batch
+//! accumulates while a request or an entry is in flight; there is no other batching.
+//!
+//! A write that was not proposed fails definitely. A write that was proposed without a result has an unknown outcome,
+//! and its sender retries with the same id. A write whose deadline passes fails immediately if it is in a batch, and
+//! when it is dequeued otherwise.
 
 mod answers;
 #[cfg(feature = "planted")]
@@ -42,8 +42,8 @@ use crate::write::inflight::Ticket;
 use crate::write::job::{Step, WriteJob, WriteKeys};
 use crate::write::revisions::Revisions;
 
-/// So many bytes may an entry replace while there is little space left: what is replaced is kept for a while, and goes
-/// through the log of the engine and a table.
+/// The maximum bytes that an entry may replace while disk space is low. Replaced records are retained for a while, and
+/// are written to both the engine's WAL and a table file.
 const REPLACED_LOW_MAX: u64 = 4 << 20;
 
 /// The progress of each session, for all groups of a node.
@@ -52,12 +52,12 @@ pub(crate) struct Sessions {
     progress: Mutex<HashMap<u64, SessionProgress>>,
 }
 
-/// Sessions that a node remembers the progress of. A forgotten one only makes groups remember more.
+/// The maximum number of sessions whose progress a node tracks. Evicting one only makes groups retain more outcomes.
 const SESSIONS_MAX: usize = 10_000;
 
 impl Sessions {
     pub(crate) fn note(&self, progress: SessionProgress) {
-        let mut known = self.progress.lock().expect("no panic under this lock");
+        let mut known = self.progress.lock().expect("the mutex is not poisoned");
         if known.len() >= SESSIONS_MAX && !known.contains_key(&progress.session) {
             known.clear();
         }
@@ -67,7 +67,7 @@ impl Sessions {
     }
 
     fn of(&self, sessions: &HashSet<u64>) -> Vec<SessionProgress> {
-        let known = self.progress.lock().expect("no panic under this lock");
+        let known = self.progress.lock().expect("the mutex is not poisoned");
         sessions
             .iter()
             .filter_map(|session| known.get(session).copied())
@@ -75,14 +75,14 @@ impl Sessions {
     }
 }
 
-/// An entry's place among those under way, until it is applied or has failed.
+/// An in-flight slot, which an entry holds until it is applied or has failed.
 struct Slot {
     _place: OwnedSemaphorePermit,
-    /// Lets the Prepares go on that wait behind it.
+    /// Releases the Prepares that wait for this entry.
     _behind: Option<DropGuard>,
 }
 
-/// The sequencer's task and what it works with.
+/// The sequencer task and its dependencies.
 pub(crate) struct Sequencer {
     pub(crate) replica: Arc<Replica>,
     pub(crate) queue: mpsc::Receiver<WriteJob>,
@@ -127,10 +127,11 @@ impl Sequencer {
         }
     }
 
-    /// Takes all that waits, up to the limits of an entry. While an entry is under way a small batch
-    /// waits for its end, or until it isn't small any more: an entry costs much the same whatever is in
-    /// it, so few large ones leave more of the machine to the writes than many small ones (as Nagle's
-    /// algorithm, RFC 896, does it for packets). `false`: the queue is closed.
+    /// Takes all queued writes, up to the limits of an entry. Returns `false` if the queue is closed.
+    ///
+    /// While an entry is in flight, a small batch waits until that entry completes or the batch has grown. An entry's
+    /// cost is mostly fixed, so a few large entries give more throughput than many small ones (like Nagle's algorithm,
+    /// RFC 896, for packets).
     async fn gather(
         &mut self,
         slots: &Semaphore,
@@ -153,7 +154,7 @@ impl Sequencer {
         let others = self.options.entries_under_way_max.saturating_sub(1) as u32;
         let mut alone = false;
         loop {
-            // Whoever is ready to run now may have a write for this batch too.
+            // Yield so that runnable tasks can add their writes to this batch.
             tokio::task::yield_now().await;
             while !gathered.is_full(&self.options)
                 && let Ok(job) = self.queue.try_recv()
@@ -166,7 +167,7 @@ impl Sequencer {
             let deadline = gathered.next_deadline();
             tokio::select! {
                 biased;
-                // All slots: no other entry is under way.
+                // Getting all slots means that no other entry is in flight.
                 _ = slots.acquire_many(others) => alone = true,
                 job = self.queue.recv() => match job {
                     Some(job) => gathered.take(job, &self.options),
@@ -179,8 +180,8 @@ impl Sequencer {
         true
     }
 
-    /// A write that would be refused for a lock waits for its end, or gives up, without an entry in the
-    /// log. What is known of locks here may lag behind the log, which decides.
+    /// Removes the writes that a lock would reject; they wait or abort without a log entry. This view of the locks may
+    /// lag behind the log, which is authoritative.
     fn without_locked(&self, jobs: Vec<WriteJob>) -> Vec<WriteJob> {
         let prepared = self.txns.prepared();
         if prepared.is_empty() {
@@ -188,7 +189,7 @@ impl Sequencer {
         }
         let mut free = Vec::with_capacity(jobs.len());
         for job in jobs {
-            // Its own locks, if it was prepared before: it is to be told so once more.
+            // A repeated Prepare finds its own locks, and must get its vote again.
             let is_own = |holder: &Holder| match job.step {
                 Some(Step::Join { attempt, .. }) => attempt == holder.attempt,
                 Some(_) | None => false,
@@ -209,8 +210,8 @@ impl Sequencer {
         free
     }
 
-    /// Puts writes into the queue again when what this returns is dropped. They wait for an entry and not for a lock, so
-    /// no two transactions wait for each other by it.
+    /// Requeues writes when the returned guard is dropped. They wait for an entry rather than a lock, so this cannot
+    /// cause a deadlock.
     fn hold_back(&self, jobs: Vec<WriteJob>) -> Option<DropGuard> {
         let over = (!jobs.is_empty()).then(CancellationToken::new)?;
         for job in jobs {
@@ -237,7 +238,7 @@ impl Sequencer {
         self.propose(term, jobs, granted, Some(slot)).await;
     }
 
-    /// Proposes an entry with what was granted for it. `slot`: its place among those under way.
+    /// Proposes an entry with its granted revisions. `slot` is its in-flight slot.
     async fn propose(
         &self,
         term: u64,
@@ -293,12 +294,12 @@ impl Sequencer {
         }
     }
 
-    /// Asks until there is an answer, for those who still have time. `None`: leadership in `term` is
-    /// over, or nobody is left.
+    /// Requests revisions, with retries, for the writes whose deadline has not passed. Returns `None` if leadership in
+    /// `term` is lost or no write remains.
     async fn ask(&mut self, term: u64, jobs: &mut Vec<WriteJob>) -> Option<(u64, Ticket)> {
         loop {
             fail_late(jobs, || Failure::Unavailable {
-                reason: "the placement group grants no revisions".to_owned(),
+                reason: "failed to get a revision from the placement group".to_owned(),
                 unknown: false,
             });
             if jobs.is_empty() {
@@ -326,8 +327,7 @@ impl Sequencer {
                     return Some((first, ticket));
                 }
                 Ok(_) | Err(_) => {
-                    // Void: whatever is still granted for it is thrown away, so no read has to
-                    // wait for it.
+                    // The request is abandoned. A late grant is discarded, so no read needs to wait for it.
                     self.replica.meters.asks_void.increment(1);
                     ticket.settle();
                 }
@@ -336,14 +336,14 @@ impl Sequencer {
                 return None;
             }
             if matches!(granted, Ok(None)) {
-                // The oracle said no at once; it says the same until it has a leader.
+                // The oracle rejected the request immediately, and will do so until it has a leader.
                 tokio::time::sleep(self.options.ask_timeout / 5).await;
             }
         }
     }
 }
 
-/// Refuses what was decided in an earlier term: what it was decided on may have changed since.
+/// Rejects writes that are bound to another term, because the state that they were based on may have changed.
 fn of_term(jobs: Vec<WriteJob>, term: u64) -> Vec<WriteJob> {
     let is_late = |job: &WriteJob| job.term.is_some_and(|wanted| wanted != term);
     if !jobs.iter().any(is_late) {
@@ -356,7 +356,7 @@ fn of_term(jobs: Vec<WriteJob>, term: u64) -> Vec<WriteJob> {
     live
 }
 
-/// The keys that a batch touches.
+/// Returns the keys that a batch accesses.
 fn touched(jobs: &[WriteJob]) -> ReadWriteSet {
     let mut touched = ReadWriteSet::with_capacity(jobs.len());
     for job in jobs {
@@ -373,12 +373,12 @@ fn touched(jobs: &[WriteJob]) -> ReadWriteSet {
 struct Gathered<'a> {
     jobs: &'a mut Vec<WriteJob>,
     bytes: usize,
-    /// One that came when there was no room for it.
+    /// A write that did not fit and starts the next batch.
     held: &'a mut Option<WriteJob>,
 }
 
 impl Gathered<'_> {
-    /// To be called only while it isn't full.
+    /// Adds a write. Must not be called on a full batch.
     fn take(&mut self, job: WriteJob, options: &Options) {
         let bytes = self.bytes + job.encoded.len();
         if bytes > options.batch_bytes_max {
@@ -389,7 +389,7 @@ impl Gathered<'_> {
         self.jobs.push(job);
     }
 
-    /// A later write may have less time than the first.
+    /// Returns the earliest deadline, which may belong to any write in the batch.
     fn next_deadline(&self) -> Instant {
         let deadlines = self.jobs.iter().map(|job| job.deadline);
         deadlines.min().unwrap_or_else(Instant::now)
@@ -406,7 +406,7 @@ impl Gathered<'_> {
     }
 }
 
-/// Answers those who have run out of time.
+/// Fails the writes whose deadline has passed.
 fn fail_late(jobs: &mut Vec<WriteJob>, failure: impl Fn() -> Failure) {
     let now = Instant::now();
     if jobs.iter().any(|job| job.deadline <= now) {

@@ -1,24 +1,24 @@
-//! Bugs that are planted in the sequencer.
+//! The planted bugs of the sequencer.
 
 use std::time::Duration;
 
 use super::Sequencer;
 use crate::write::job::{Step, WriteJob};
 
-/// So long a grant is under way.
+/// The simulated latency of a grant.
 const LATE_GRANT: Duration = Duration::from_millis(200);
-/// Writes that join a batch after its ask.
+/// The maximum number of writes that join a batch after its oracle request.
 const LATE_MAX: usize = 16;
 
 impl Sequencer {
-    /// Puts writes into a batch that has been asked for.
+    /// Adds writes to a batch whose revisions were already requested.
     pub(super) fn join_late(&mut self, jobs: &mut Vec<WriteJob>) {
         if caucus_planted::is(caucus_planted::JOINS_AFTER_ASK) {
             jobs.extend((0..LATE_MAX).map_while(|_| self.queue.try_recv().ok()));
         }
     }
 
-    /// As if a grant took long, and Commits didn't wait for what was asked for before them.
+    /// Simulates a slow grant during which Commits overtake the earlier batch.
     pub(super) async fn let_commits_pass(
         &mut self,
         term: u64,

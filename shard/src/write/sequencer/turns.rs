@@ -1,14 +1,14 @@
-//! The order within a batch, so that its writes don't meet locks that the same entry takes.
+//! Orders a batch so that its writes do not conflict with locks that the same entry takes.
 //!
-//! When a transaction over groups lets go of a key, all who waited for it come at once. The first Prepare among them locks it
-//! again, and the log would refuse all behind it, on every replica: n that wait would cost n² writes. The writes of a batch
-//! have all arrived before any is answered, so any order of them is right.
+//! When a cross-group transaction releases a key, all its waiters are requeued at once. The first Prepare among them
+//! locks the key again, and every replica would reject the rest, so n waiters would cost n² writes. All writes of a
+//! batch arrive before any gets a reply, so any order is valid.
 
 use crate::state::txn::ReadWriteSet;
 use crate::write::job::{Step, WriteJob, WriteKeys};
 
-/// Puts the Prepares of a batch last, those with the least time left first: they have mostly waited longest. Takes out, and
-/// gives back, those that would meet the locks of an earlier one.
+/// Moves the Prepares of a batch to its end, earliest deadline first, because those have usually waited longest.
+/// Removes and returns the Prepares that would conflict with an earlier one.
 pub(super) fn arrange(jobs: &mut Vec<WriteJob>) -> Vec<WriteJob> {
     let locks = |job: &mut WriteJob| matches!(job.step, Some(Step::Drive | Step::Join { .. }));
     let mut prepares: Vec<WriteJob> = jobs.extract_if(.., locks).collect();
@@ -45,7 +45,8 @@ mod tests {
         commits: true,
     });
 
-    /// Of each its step, its key, whether it writes that, and its seconds; the places of those that stay, and of the others.
+    /// Arranges a batch of (step, key, whether it writes, seconds left). Returns the indices of the writes that stay
+    /// and of those held back.
     fn arranged(batch: &[(Option<Step>, &'static str, bool, u64)]) -> [Vec<u64>; 2] {
         let now = Instant::now();
         let jobs = batch
@@ -70,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn what_locks_nothing_comes_first_and_keeps_its_order() {
+    fn non_locking_writes_come_first_in_their_original_order() {
         let batch = [
             (JOIN, "a", true, 1),
             (COMMIT, "a", true, 9),
@@ -81,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn of_those_that_want_one_key_the_most_urgent_has_the_turn() {
+    fn most_urgent_of_conflicting_prepares_goes_first() {
         let batch = [
             (JOIN, "a", true, 3),
             (Some(Step::Drive), "a", false, 2),
@@ -92,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_only_read_a_key_share_it() {
+    fn prepares_that_only_read_a_key_share_it() {
         let batch = [
             (JOIN, "a", false, 1),
             (JOIN, "a", true, 2),

@@ -102,7 +102,7 @@ async fn a_revoked_intermediate_revokes_its_certificates() {
 }
 
 #[tokio::test]
-async fn all_revocation_lists_of_a_ca_count() {
+async fn all_revocation_lists_of_a_ca_are_applied() {
     let ca = Authority::new();
     let both = ca.path("both");
     fs::copy(ca.revoke(&["ann"]), &both).unwrap();

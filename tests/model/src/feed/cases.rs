@@ -1,4 +1,4 @@
-//! The cases of feeds.
+//! The cases of model K.
 
 use super::*;
 use crate::case::Expected::*;
@@ -6,15 +6,15 @@ use crate::case::{Case, cases};
 
 const MISSES: &str = "a watch misses an event";
 const TWICE: &str = "twice or out of order";
-const BELOW: &str = "at or below what a watch was told";
+const BELOW: &str = "at or below a watch's progress revision";
 
-/// All of them.
+/// Returns the cases of model K.
 pub(crate) fn cases() -> Vec<Case> {
     let families = [replicas(), sessions(), watches()];
     families.into_iter().flatten().collect()
 }
 
-/// Cases of the changes that a replica releases.
+/// Returns the cases for the changes that a replica releases.
 fn replicas() -> Vec<Case> {
     let compacting = Feed {
         left: Left {
@@ -54,23 +54,23 @@ fn replicas() -> Vec<Case> {
         ..REPLICA
     };
     cases! {
-        "K1 right: transaction, restart, trimmed ring": Holds, one;
-        "K1 right: transaction, restart, trimmed ring, change of leader": HoldsSlow, REPLICA;
-        "K1 right: transaction, compaction": Holds, compacting;
-        "K1 right: transaction, compaction, change of leader": HoldsSlow, compacting, left = Left { changes: 1, ..compacting.left };
-        "K1 right: transaction, installed snapshot": Holds, installing;
-        "K1 right: two transactions": Holds, two;
-        "K1 wrong: undecided transactions don't hold the resolved revision": Fails(BELOW), REPLICA, held = Held::Nothing;
-        "K1 wrong: the newest undecided transaction holds the resolved revision": Fails(BELOW), two, held = Held::Newest;
-        "K1 wrong: what isn't released is given out": Fails(TWICE), REPLICA, cut = false;
-        "K1 wrong: after a restart the ring begins at the resolved revision": Fails(MISSES), REPLICA, ring_at_applied = false;
-        "K1 wrong: an installed snapshot leaves the ring": Fails(MISSES), installing, install_empties = false;
+        "K1 correct: transaction, restart, trimmed ring": Holds, one;
+        "K1 correct: transaction, restart, trimmed ring, leader change": HoldsSlow, REPLICA;
+        "K1 correct: transaction, compaction": Holds, compacting;
+        "K1 correct: transaction, compaction, leader change": HoldsSlow, compacting, left = Left { changes: 1, ..compacting.left };
+        "K1 correct: transaction, installed snapshot": Holds, installing;
+        "K1 correct: two transactions": Holds, two;
+        "K1 wrong: undecided transactions do not hold back the resolved revision": Fails(BELOW), REPLICA, held = Held::Nothing;
+        "K1 wrong: only the newest undecided transaction holds back the resolved revision": Fails(BELOW), two, held = Held::Newest;
+        "K1 wrong: events above the resolved revision are returned": Fails(TWICE), REPLICA, cut = false;
+        "K1 wrong: after a restart the ring starts at the resolved revision": Fails(MISSES), REPLICA, ring_at_applied = false;
+        "K1 wrong: installing a snapshot does not clear the ring": Fails(MISSES), installing, install_empties = false;
         "K1 wrong: the index is read before the position": Fails(MISSES), REPLICA, position_first = false;
-        "K1 wrong: compacted isn't said": Fails(MISSES), compacting, says_compacted = false;
+        "K1 wrong: compaction is not reported": Fails(MISSES), compacting, says_compacted = false;
     }
 }
 
-/// Calls and sessions.
+/// Returns the cases for calls and sessions.
 fn sessions() -> Vec<Case> {
     let again = Feed {
         entries: 2,
@@ -82,21 +82,21 @@ fn sessions() -> Vec<Case> {
         ..RIGHT
     };
     cases! {
-        "K2 right: an answer of older interests demotes": Holds, RIGHT;
-        "K2 right: an answer of older interests is dropped": Holds, RIGHT, older = Older::Dropped;
-        "K2 right: an answer of older interests demotes, 3 entries": HoldsSlow, RIGHT, entries = 3;
-        "K2 right: an answer of older interests is dropped, 3 entries": HoldsSlow, RIGHT, older = Older::Dropped, entries = 3;
-        "K2 right: a watch goes and comes again": Holds, again;
-        "K2 wrong: an answer of older interests is taken": Fails(MISSES), RIGHT, older = Older::Taken;
-        "K2 wrong: changes build on any version": Fails(MISSES), again, versions = false;
-        "K2 late interests taken, the answer names them": Holds, again, full_rises = false;
-        "K2 wrong: late interests taken, the answer names its call": Fails(MISSES), again, full_rises = false, names_used = false;
-        "K2 wrong: the position goes back": Fails(TWICE), RIGHT, rises = false;
-        "K2 wrong: what came before isn't dropped": Fails(TWICE), RIGHT, filters = false;
+        "K2 correct: a response for older interests demotes the watch": Holds, RIGHT;
+        "K2 correct: a response for older interests is dropped": Holds, RIGHT, older = Older::Dropped;
+        "K2 correct: a response for older interests demotes the watch, 3 entries": HoldsSlow, RIGHT, entries = 3;
+        "K2 correct: a response for older interests is dropped, 3 entries": HoldsSlow, RIGHT, older = Older::Dropped, entries = 3;
+        "K2 correct: a watch is closed and reopened": Holds, again;
+        "K2 wrong: a response for older interests is accepted": Fails(MISSES), RIGHT, older = Older::Taken;
+        "K2 wrong: a delta applies to any version": Fails(MISSES), again, versions = false;
+        "K2 late interests accepted, the response reports their version": Holds, again, full_rises = false;
+        "K2 wrong: late interests accepted, the response reports its call's version": Fails(MISSES), again, full_rises = false, names_used = false;
+        "K2 wrong: the position decreases": Fails(TWICE), RIGHT, rises = false;
+        "K2 wrong: events already received are not dropped": Fails(TWICE), RIGHT, filters = false;
     }
 }
 
-/// Catching up and slow readers.
+/// Returns the cases for catch-up and slow readers.
 fn watches() -> Vec<Case> {
     let slow = Feed {
         entries: 3,
@@ -119,14 +119,14 @@ fn watches() -> Vec<Case> {
         ..RIGHT
     };
     cases! {
-        "K3 right: pages": Holds, pages;
-        "K3 right: slow reader": Holds, slow;
-        "K3 right: marks beside catching up": Holds, MARKED;
-        "K3 wrong: live only at a position that a mark made": Fails("never goes live"), MARKED, promoted = Promoted::Position;
-        "K3 wrong: live when a replica has no more": Fails(MISSES), pages, promoted = Promoted::LastPage;
+        "K3 correct: pages": Holds, pages;
+        "K3 correct: slow reader": Holds, slow;
+        "K3 correct: marks during catch-up": Holds, MARKED;
+        "K3 wrong: going live requires the position including marks": Fails("never goes live"), MARKED, promoted = Promoted::Position;
+        "K3 wrong: live when a replica has no more events": Fails(MISSES), pages, promoted = Promoted::LastPage;
         "K3 wrong: pages pass the follower's position": Fails(TWICE), pages, page_capped = false;
         "K3 wrong: a page ends within a revision": Fails(MISSES), pages, page_whole = false;
-        "K3 wrong: a slow reader goes on at the position": Fails(MISSES), slow, demoted = Demoted::Position;
-        "K3 wrong: a slow reader goes on at what it has read": Fails(TWICE), slow, demoted = Demoted::Read;
+        "K3 wrong: a slow reader resumes at the follower's position": Fails(MISSES), slow, demoted = Demoted::Position;
+        "K3 wrong: a slow reader resumes at its last consumed revision": Fails(TWICE), slow, demoted = Demoted::Read;
     }
 }

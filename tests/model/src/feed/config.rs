@@ -1,45 +1,45 @@
-//! A case: what may happen, and the choices of the protocol.
+//! The configuration of a case: the possible events and the protocol variants.
 
 use super::*;
 
-/// The thing that holds the resolved revision back.
+/// The floor that holds back the resolved revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Held {
     /// The floor of the oldest undecided Prepare.
     Oldest,
-    /// The floor of the newest.
+    /// The floor of the newest undecided Prepare.
     Newest,
     Nothing,
 }
 
-/// The fate of an answer made with interests that lack a watch's own.
+/// The handling of a response computed for interests that do not include a watch's keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Older {
-    /// It isn't taken at all: the newer call asks for the same again.
+    /// The response is dropped, because the newer call requests the same range again.
     Dropped,
-    /// It is taken; the watch goes back to catching up, from where it was.
+    /// The response is accepted, and the watch falls back to catch-up from its previous position.
     Demotes,
-    /// It is taken like any other.
+    /// The response is accepted like any other.
     Taken,
 }
 
-/// The moment at which a watch that catches up goes live.
+/// The condition under which a watch switches from catch-up to live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Promoted {
-    /// It has all up to the highest resolved revision that the follower knows: above are only marks.
+    /// The watch has all events up to the follower's highest resolved revision. Only marks lie above it.
     Resolved,
-    /// It has all up to the position, marks included.
+    /// The watch has all events up to the follower's position, including marks.
     Position,
-    /// A page said that nothing is left.
+    /// A page reported that no events remain.
     LastPage,
 }
 
-/// The place where a slow reader's watch goes on.
+/// The revision at which a slow reader's watch resumes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Demoted {
-    /// Behind what is in its queue.
+    /// After the last queued event.
     Queued,
-    /// Behind what the client has read.
+    /// After the last event that the client consumed.
     Read,
     /// At the follower's new position.
     Position,
@@ -47,49 +47,50 @@ pub(super) enum Demoted {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Feed {
-    /// Entries of the log.
+    /// The maximum number of log entries.
     pub(super) entries: u8,
-    /// Keys of writes: bits 1 (a), 2 (b), 4 (both).
+    /// The permitted writes, as flags: 1 (a), 2 (b), 4 (both).
     pub(super) writes: u8,
     pub(super) txns: u8,
-    /// Keys that a transaction writes.
+    /// The keys that a transaction writes.
     pub(super) txn_keys: u8,
     pub(super) left: Left,
-    /// Keys of the watch that is live from the beginning.
+    /// The keys of the watch that is live from the start.
     pub(super) first: u8,
-    /// Keys of the watch that comes.
+    /// The keys of the watch that opens later.
     pub(super) second: u8,
-    /// The second client may be slow.
+    /// Whether the second client may be slow.
     pub(super) slow: bool,
     // The replica.
     pub(super) held: Held,
-    /// Nothing above the resolved revision is given out.
+    /// Whether events above the resolved revision are withheld.
     pub(super) cut: bool,
-    /// After a restart or an installed snapshot the ring begins at the highest applied revision (else at the resolved revision).
+    /// Whether the ring starts at the highest applied revision after a restart or a snapshot installation, rather than
+    /// at the resolved revision.
     pub(super) ring_at_applied: bool,
-    /// An installed snapshot empties the ring.
+    /// Whether installing a snapshot clears the ring.
     pub(super) install_empties: bool,
-    /// The position is loaded before the index is read.
+    /// Whether the position is loaded before the index is read.
     pub(super) position_first: bool,
-    /// Older than the compaction floor is `compacted`.
+    /// Whether a read below the compaction floor fails with `compacted`.
     pub(super) says_compacted: bool,
     // The session.
-    /// Changes of interests build on the version that they name.
+    /// Whether an interest delta applies only to its base version.
     pub(super) versions: bool,
-    /// An answer names the version of the interests that it was made with (else the version of its call), and ...
+    /// Whether a response reports the version of the interests actually used, rather than the version of its call.
     pub(super) names_used: bool,
-    /// ... all interests of an older version are refused.
+    /// Whether a full set of interests with an older version is rejected.
     pub(super) full_rises: bool,
     // The follower.
     pub(super) older: Older,
-    /// Its position never goes back.
+    /// Whether the follower's position never decreases.
     pub(super) rises: bool,
-    /// Events at or below its position are dropped.
+    /// Whether events at or below the follower's position are dropped.
     pub(super) filters: bool,
     pub(super) promoted: Promoted,
-    /// Pages end at the follower's position.
+    /// Whether pages stop at the follower's position.
     pub(super) page_capped: bool,
-    /// Pages end with a whole revision.
+    /// Whether pages end on a revision boundary.
     pub(super) page_whole: bool,
     pub(super) demoted: Demoted,
 }
@@ -106,7 +107,7 @@ const NEVER: Left = Left {
     marks: 0,
 };
 
-/// The rules as they are: one change of leader, one call lost, a second watch.
+/// The actual protocol, with one leader change, one lost call and a second watch.
 pub(super) const RIGHT: Feed = Feed {
     entries: 2,
     writes: 0b011,
@@ -138,7 +139,8 @@ pub(super) const RIGHT: Feed = Feed {
     demoted: Demoted::Queued,
 };
 
-/// The changes that a replica gives out: transactions, memory and index; calls aren't lost.
+/// A configuration that exercises the changes a replica releases: transactions, the ring and the index. No call is
+/// lost.
 pub(super) const REPLICA: Feed = Feed {
     entries: 3,
     writes: 0b001,
@@ -155,7 +157,7 @@ pub(super) const REPLICA: Feed = Feed {
     ..RIGHT
 };
 
-/// Marks beside catching up.
+/// A configuration with marks during catch-up.
 pub(super) const MARKED: Feed = Feed {
     entries: 2,
     writes: 0b011,

@@ -1,10 +1,10 @@
-//! The router's follower: its position, what it takes of an answer, and its watches.
+//! The router's follower: its position, its handling of responses, and its watches.
 
 use super::*;
 use session::Found;
 
 impl Feed {
-    /// A watch says that all of its events up to `to` came, and has got these.
+    /// Verifies a watch's claim that `got` contains exactly its events after `from` and up to `to`.
     fn claim(&self, s: &mut State, keys: u8, from: u8, to: u8, got: u16) {
         let mask = (0..8).fold(0u16, |bits, revision| {
             bits | u16::from(keys) << (2 * revision)
@@ -36,7 +36,7 @@ impl Feed {
                     out.push((Action::FollowerResyncs, n));
                 }
                 COMPACTED => {
-                    // Who is live is at the follower's position, and that is too old.
+                    // Live watches are at the follower's position, which has been compacted.
                     if n.follower.first == Phase::Live {
                         n.follower.first = Phase::Cut;
                     }
@@ -96,7 +96,7 @@ impl Feed {
             };
             n.follower.second = watch;
             if watch.claimed != from {
-                // What a claim that isn't the queue's leaves out or brings again.
+                // Resuming anywhere but at the end of the queue skips or repeats these events.
                 let (low, high) = (watch.claimed.min(from), watch.claimed.max(from));
                 if self.events(n, n.length, low, high, self.second) != 0 {
                     n.bad = if watch.claimed > from { MISSING } else { EXTRA };
@@ -110,7 +110,7 @@ impl Feed {
         n.follower.second = watch;
     }
 
-    /// The second watch comes and goes; its client reads.
+    /// Generates the opening and closing of the second watch, and its client's reads.
     fn coming(&self, s: &State, out: &mut Vec<(Action, State)>) {
         let watch = s.follower.second;
         let free = matches!(watch.phase, Phase::None | Phase::Cut);
@@ -135,7 +135,8 @@ impl Feed {
                     },
                     ..Watch::default()
                 };
-                // A start ahead of the position waits: nothing of it is older.
+                // A start beyond the next revision is deferred until the position reaches it, since no older event
+                // matters.
                 if start <= follower.position + 1 {
                     out.push((Action::WatchComes { start }, n));
                 }
@@ -178,7 +179,7 @@ impl Feed {
             FREE if self.promotes(s) => {
                 n.follower.second.phase = Phase::Live;
                 self.claim(&mut n, self.second, watch.claimed, follower.position, 0);
-                // What is claimed above the position comes again.
+                // Events claimed above the position would be delivered again.
                 let again = self.events(s, s.length, follower.position, watch.claimed, self.second);
                 if again != 0 {
                     n.bad = EXTRA;
@@ -227,7 +228,7 @@ impl Feed {
         }
     }
 
-    /// A page has all changes up to where it ends, or those of one revision if it is full then.
+    /// Generates page responses. A page has all changes up to its end, or only those of one revision if that fills it.
     fn page(&self, s: &State, r: u8, out: &mut Vec<(Action, State)>) {
         let (watch, keys) = (s.follower.second, self.second);
         let page = watch.page;
@@ -251,7 +252,7 @@ impl Feed {
             }
             _ => self.index(s, r, watch.claimed, through, keys),
         };
-        // A replica that is behind has nothing to say: the page is asked again, of another.
+        // A lagging replica has nothing to return, so the page is requested from another replica.
         if through == watch.claimed && found == Some(0) && page.through > through {
             if self.promoted != Promoted::LastPage {
                 return;

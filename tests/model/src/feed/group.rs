@@ -1,9 +1,9 @@
-//! The log and its replicas: what is appended, applied, released and forgotten.
+//! The log and its replicas: how changes are appended, applied, released and discarded.
 
 use super::*;
 
 impl Feed {
-    /// Keys that an entry changes.
+    /// Returns the keys that an entry changes.
     fn keys(&self, entry: Entry) -> u8 {
         match entry.kind {
             WRITE => entry.arg,
@@ -12,7 +12,7 @@ impl Feed {
         }
     }
 
-    /// Changes of the keys among the first entries, with revisions in (after, through].
+    /// Returns the changes to `keys` in the first `first` entries, with revisions in `(after, through]`.
     pub(super) fn events(&self, s: &State, first: u8, after: u8, through: u8, keys: u8) -> u16 {
         let entries = &s.log[..usize::from(first)];
         let within = |entry: &&Entry| entry.revision > after && entry.revision <= through;
@@ -32,7 +32,7 @@ impl Feed {
             .unwrap_or(0)
     }
 
-    /// The floors of undecided transactions, and the highest revision, of the first entries.
+    /// Returns the floors of the undecided transactions and the highest revision in the first `first` entries.
     fn floors(s: &State, first: u8) -> ([Option<u8>; 2], u8) {
         let (mut floors, mut highest) = ([None; 2], 0);
         for entry in &s.log[..usize::from(first)] {
@@ -46,7 +46,7 @@ impl Feed {
         (floors, highest)
     }
 
-    /// Up to this a replica with so many entries applied releases.
+    /// Returns the resolved revision of a replica that has applied `first` entries.
     pub(super) fn resolved(&self, s: &State, first: u8) -> u8 {
         let (floors, highest) = Self::floors(s, first);
         let floors = floors.into_iter().flatten();
@@ -58,7 +58,7 @@ impl Feed {
         held.unwrap_or(highest)
     }
 
-    /// Whether the leader may say now that nothing at or below the mark follows.
+    /// Whether the leader may report that no event at or below the mark follows.
     pub(super) fn may_mark(&self, s: &State, r: u8, mark: u8) -> bool {
         let applied = s.replica[usize::from(r)].applied;
         let (floors, _) = Self::floors(s, applied);
@@ -98,7 +98,7 @@ impl Feed {
             n.granted += 1;
             out.push((Action::OtherGroupTakes(n.granted), n));
         }
-        // A decision always has its place: what is prepared ends.
+        // Space is reserved for each decision, so every prepared transaction can finish.
         let undecided = s.txn.iter().filter(|txn| **txn == 1).count();
         let room = self.entries.saturating_sub(s.length) > undecided as u8;
         for (bit, keys, what) in [
@@ -113,7 +113,7 @@ impl Feed {
         for t in 0..2u8 {
             let (phase, commit) = (s.txn[usize::from(t)], s.commit[usize::from(t)]);
             let mut n = *s;
-            // The transactions are alike: the second comes after the first.
+            // The transactions are symmetric, so the second only starts after the first.
             let turn = t == 0 || s.txn[0] > 0;
             if phase == 0 && turn && self.entries.saturating_sub(s.length) > undecided as u8 + 1 {
                 n.txn[usize::from(t)] = 1;
@@ -171,7 +171,7 @@ impl Feed {
         }
     }
 
-    /// A replica restarts, installs a snapshot, trims its ring, or its index is compacted.
+    /// Generates a replica's restart, snapshot installation, ring trimming and index compaction.
     fn forgetting(&self, s: &State, r: u8, out: &mut Vec<(Action, State)>) {
         let replica = s.replica[usize::from(r)];
         let resolved = self.resolved(s, replica.applied);

@@ -1,16 +1,19 @@
-//! Model K: what a group's replicas keep of its changes, and how one router's follower follows them for its watches.
+//! Model K: the change feed that a group's replicas keep, and the follower through which one router consumes it for its
+//! watches.
 //!
-//! A group is its committed log; a replica is a prefix of it (applied), what its memory holds of the changes in it
-//! (the ring, empty after a restart or an installed snapshot) and a session of the router (version and interests, in
-//! memory). All that a replica releases follows from its prefix, so any replica that leads or led may answer. A
-//! router sends `Follow` calls, of which one is outstanding, two while a newer one relieves the older; each may time
-//! out, and what was sent may still arrive. The follower has one position in the group. A first watch is live from the
-//! beginning; a second one comes at any time, at any revision, catches up by pages and goes live; a slow reader is
-//! sent back to pages. Entries: writes of keys a and b (or both), and a transaction over groups (Prepare, Commit
-//! with its own revision, Abort). A claim of a watch ("all of mine up to here came") is compared with the log at each
-//! step; an event that is applied at or below a claim is a violation too.
+//! A group is its committed log. The entries are writes of key a, b or both, and the Prepare, Commit (with its own
+//! revision) and Abort of a cross-group transaction. A replica consists of its applied prefix, an in-memory ring of
+//! recent changes (empty after a restart or a snapshot installation), and the router's in-memory session (version and
+//! interests). Everything that a replica releases follows from its prefix, so any current or former leader may respond.
 //!
-//! Marks are atomic here (their own rules are in family L); what they do to catching up is not.
+//! The router sends `Follow` calls. One is outstanding, or two while a newer call supersedes an older one. Each call
+//! may time out and still arrive later. The follower has one position in the group. The first watch is live from the
+//! start. The second opens at any time and any revision, catches up in pages, and goes live. A slow reader falls back
+//! to pages.
+//!
+//! At each step, a watch's claim to have all its events up to a revision is compared with the log. An event applied at
+//! or below a claim is also a violation. Progress notifications (marks) are atomic here, and model L covers their
+//! rules, but their interaction with catch-up is modelled in steps.
 
 use crate::checker::Model;
 
@@ -23,12 +26,12 @@ mod session;
 pub(crate) use cases::cases;
 use config::*;
 
-/// Entries of the log.
+/// The maximum number of log entries.
 const LOG: usize = 5;
-/// Calls under way, forgotten ones that may still arrive included.
+/// The maximum number of in-flight calls, including abandoned ones that may still arrive.
 const CALLS: usize = 2;
 
-// Kinds of entries.
+// Entry kinds.
 const WRITE: u8 = 1;
 const PREPARE: u8 = 2;
 const COMMIT: u8 = 3;
@@ -37,7 +40,7 @@ const ABORT: u8 = 4;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Entry {
     kind: u8,
-    /// Keys of a write; else which transaction.
+    /// The keys of a write, or the index of a transaction.
     arg: u8,
     revision: u8,
 }
@@ -45,18 +48,18 @@ struct Entry {
 #[derive(Clone, Copy, Debug, Default, Hash)]
 struct Replica {
     applied: u8,
-    /// Above this the ring has what is released.
+    /// The ring holds the released changes above this revision.
     ring_from: u8,
-    /// Changes in memory, by bits of their revisions.
+    /// The changes in memory, as a bit set of revisions.
     memory: u8,
-    /// Changes up to this may be gone from the index.
+    /// The index may no longer hold the changes up to this revision.
     compacted: u8,
-    /// The router's session: its version (0: none) and interests.
+    /// The version of the router's session, or 0 if there is none. `interests` holds its keys.
     version: u8,
     interests: u8,
 }
 
-// States of a call.
+// Call states.
 const FREE: u8 = 0;
 const SENT: u8 = 1;
 const WAITS: u8 = 2;
@@ -64,34 +67,34 @@ const READING: u8 = 3;
 const EVENTS: u8 = 4;
 const RESYNC: u8 = 5;
 const COMPACTED: u8 = 6;
-/// The router gave it up; it may still arrive.
+/// The router abandoned the call, but it may still arrive.
 const GHOST: u8 = 7;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Call {
     state: u8,
     to: u8,
-    /// Version that the changes of interests build on, and the version after them.
+    /// The version on which the interest changes are based. `version` is the resulting version.
     base: u8,
     version: u8,
-    /// All interests instead of changes.
+    /// Whether the call carries all interests instead of a delta.
     full: bool,
     add: u8,
     remove: u8,
     after: u8,
-    /// The mark that is wanted, 0 for none.
+    /// The requested progress revision, or 0 for none.
     mark: u8,
-    // The answer.
+    // The response.
     position: u8,
-    /// The part of the position that is a resolved revision.
+    /// The resolved revision that underlies the position.
     resolved: u8,
-    /// By bits: twice the revision, + 1 for b.
+    /// The events, as a bit set indexed by twice the revision, plus 1 for key b.
     events: u16,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Page {
-    /// `FREE`, `SENT`, `READING`, `EVENTS`, `COMPACTED`.
+    /// One of `FREE`, `SENT`, `READING`, `EVENTS` and `COMPACTED`.
     state: u8,
     replica: u8,
     through: u8,
@@ -104,40 +107,40 @@ enum Phase {
     None,
     Catching,
     Live,
-    /// It was told `compacted`.
+    /// The watch was cancelled with `compacted`.
     Cut,
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
 struct Watch {
     phase: Phase,
-    /// All of its events up to this are in its queue or were read.
+    /// The revision up to which all of the watch's events are queued or consumed.
     claimed: u8,
-    /// Up to this the client has read.
+    /// The revision up to which the client has consumed events.
     read: u8,
-    /// Version of the interests that first holds its own.
+    /// The first version of the interests that includes this watch's keys.
     since: u8,
     full: bool,
     page: Page,
 }
 
-/// The router.
+/// The router's follower of the group.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 struct Follower {
     position: u8,
-    /// The highest resolved revision among what made the position; the rest of it is marks.
+    /// The highest resolved revision received. Any part of the position above it comes from marks.
     resolved: u8,
     version: u8,
     interests: u8,
     sent_version: u8,
     sent_interests: u8,
-    /// The next call names all interests.
+    /// Whether the next call carries all interests.
     full: bool,
     first: Phase,
     second: Watch,
 }
 
-/// Events that may still happen, so often.
+/// The number of times that each event may still occur.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 struct Left {
     others: u8,
@@ -158,7 +161,7 @@ pub(crate) struct State {
     length: u8,
     /// The last revision granted, to any group.
     granted: u8,
-    /// By transaction: 0 to come, 1 prepared, 2 over; its commit revision.
+    /// The phase of each transaction: 0 not started, 1 prepared, 2 finished. `commit` holds its commit revision.
     txn: [u8; 2],
     commit: [u8; 2],
     replica: [Replica; 2],
@@ -244,12 +247,12 @@ const MISSING: u8 = 2;
 const EXTRA: u8 = 3;
 const BAD: [&str; 4] = [
     "",
-    "an event is applied at or below what a watch was told to be all",
+    "an event is applied at or below a watch's progress revision",
     "a watch misses an event",
-    "a watch gets an event twice or out of order",
+    "a watch receives an event twice or out of order",
 ];
 
-/// Events by bits, as text.
+/// Formats a bit set of events.
 fn listed(events: u16) -> String {
     let bits = (0..16).filter(|bit| events >> bit & 1 == 1);
     let names = bits.map(|bit| format!("{}{}", if bit % 2 == 0 { 'a' } else { 'b' }, bit / 2));
@@ -294,13 +297,13 @@ impl Model for Feed {
     fn terminal(&self, s: &State) -> Option<&'static str> {
         let last = self.resolved(s, s.length);
         if s.follower.first == Phase::Live && s.follower.position < last {
-            return Some("the follower stays behind for ever");
+            return Some("the follower lags forever");
         }
         if s.follower.second.phase == Phase::Catching {
             return Some("a watch never goes live");
         }
         if s.follower.second.phase == Phase::Live && s.follower.position < last {
-            return Some("a watch stays behind for ever");
+            return Some("a watch lags forever");
         }
         None
     }

@@ -1,8 +1,8 @@
-//! `Follow` calls: sent, arrived, answered, lost; and the session that a replica keeps in memory.
+//! The life cycle of `Follow` calls, and the session that a replica keeps in memory.
 
 use super::*;
 
-/// The changes that a replica has for a reader.
+/// The result of looking up changes in a replica's ring.
 pub(super) enum Found {
     Ring(u16),
     /// The index must be read.
@@ -10,7 +10,7 @@ pub(super) enum Found {
 }
 
 impl Feed {
-    /// Looks into the ring.
+    /// Looks up changes in the ring.
     pub(super) fn look(&self, s: &State, r: u8, after: u8, through: u8, keys: u8) -> Found {
         let replica = s.replica[usize::from(r)];
         if after < replica.ring_from {
@@ -23,7 +23,7 @@ impl Feed {
         Found::Ring(all & memory)
     }
 
-    /// Reads the index; none if it is compacted there.
+    /// Reads changes from the index. Returns `None` if the range is compacted.
     pub(super) fn index(&self, s: &State, r: u8, after: u8, through: u8, keys: u8) -> Option<u16> {
         let replica = s.replica[usize::from(r)];
         let through = if self.cut { through } else { u8::MAX };
@@ -37,7 +37,7 @@ impl Feed {
         Some(self.events(s, replica.applied, after, through, keys))
     }
 
-    /// The interests changed, or nothing is outstanding.
+    /// Returns a free call slot if the interests have changed or no call is outstanding.
     fn may_send(s: &State) -> Option<usize> {
         let out = s
             .calls
@@ -162,7 +162,7 @@ impl Feed {
         out.push((Action::Arrives { at, version, kept }, n));
     }
 
-    /// From the ring in one step; from the index in two: the position, the changes.
+    /// Responds to a call, in one step from the ring or in two steps from the index (the position, then the changes).
     fn answer(&self, s: &State, slot: usize, out: &mut Vec<(Action, State)>) {
         let call = s.calls[slot];
         let (r, replica) = (call.to, s.replica[usize::from(call.to)]);
@@ -184,7 +184,7 @@ impl Feed {
         } else {
             resolved
         };
-        // A newer call relieves this one.
+        // The call waits until there is progress or a newer call supersedes it.
         if position <= call.after && replica.version <= call.version {
             return;
         }

@@ -1,4 +1,4 @@
-//! The effects of entries of the home group and of the groups with keys.
+//! Applies the log entries of the home group and of the groups that hold keys.
 
 use super::*;
 
@@ -107,7 +107,7 @@ impl Lease {
             }
             DROP => {
                 if frozen && self.mv_rule != 0 && s.mv < 4 {
-                    return; // not acknowledged: the source has frozen the key and not yet forgotten it
+                    return; // The drop is not acknowledged while the source holds a frozen copy of the key.
                 }
                 if self.drop_inc && e.arg != s.inc {
                     return;

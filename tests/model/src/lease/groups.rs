@@ -1,4 +1,4 @@
-//! The groups with keys: open records, registrations, attaches, drops; and the move of a key.
+//! The groups that hold keys: open records, registrations, attaches, drops and the move of a key.
 
 use super::*;
 
@@ -50,7 +50,7 @@ impl Lease {
                 && (self.attach != Attach::Open || q.rec == 1)
             {
                 let mut n = *s;
-                n.g[g].wait = 1 + q.turn; // asks again after a change of leader
+                n.g[g].wait = 1 + q.turn; // The registration is resent after a leader change.
                 add(Action::SendRegister(g as u8), Some(n));
             }
             if q.wait > 0 && q.ok >> (q.wait - 1) & 1 == 1 {
@@ -89,7 +89,7 @@ impl Lease {
         }
     }
 
-    /// Move of group 0's leased key to group 1 (steps are entries of the groups' logs, taken as one step each).
+    /// Moves group 0's leased key to group 1. Each step stands for a log entry and is atomic.
     pub(crate) fn moving(&self, s: &State, out: &mut Vec<(Action, State)>) {
         let mut add = |a, n: Option<State>| out.extend(n.map(|n| (a, n)));
         if s.mv == 0 && s.g[0].key == 1 && s.g[0].qn == 0 {
@@ -124,7 +124,7 @@ impl Lease {
         if s.mv == 3 || s.mv == 2 && self.mv_rule != 2 {
             let mut n = *s;
             n.mv = 4;
-            add(Action::Move("source forgets"), Some(n));
+            add(Action::Move("source deletes its copy"), Some(n));
         }
     }
 }

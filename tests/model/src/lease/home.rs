@@ -1,4 +1,4 @@
-//! The home group: ticks, changes of leader, keepalives, begin, checkpoint and end.
+//! The home group: ticks, leader changes, keepalives, checkpoints, and the begin and end of a revocation.
 
 use super::*;
 
@@ -51,7 +51,6 @@ impl Lease {
 
     pub(crate) fn keepalive(&self, s: &State, out: &mut Vec<(Action, State)>) {
         let mut add = |a, n: Option<State>| out.extend(n.map(|n| (a, n)));
-        // keepalive
         if s.ka == 0 && s.kas > 0 {
             let mut n = *s;
             n.kas -= 1;
@@ -103,7 +102,7 @@ impl Lease {
 
     pub(crate) fn home(&self, s: &State, out: &mut Vec<(Action, State)>) {
         let mut add = |a, n: Option<State>| out.extend(n.map(|n| (a, n)));
-        // the home leader
+        // The proposals of the home leader.
         let renew_fl = s.q[..s.qn as usize].iter().any(|e| e.kind == RENEW);
         if s.st == 1
             && s.begin_fl == 0

@@ -1,5 +1,6 @@
-//! Model E: a lease with its home group and two groups that hold its keys; keepalive, checkpoint, expiry, revoke,
-//! attach, leader changes, and the move of a leased key from group 1 to group 2. Time is a tick common to all.
+//! Model E: a lease with its home group and two groups that hold its keys. It covers keepalives, checkpoints, expiry,
+//! revocation, attaches, leader changes, and the move of a leased key from the first group to the second. Time is a
+//! global tick.
 
 use crate::checker::Model;
 
@@ -13,51 +14,53 @@ pub(crate) use cases::cases;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Lease {
     pub(crate) ttl: u8,
-    /// Last tick.
+    /// The last tick.
     pub(crate) end: u8,
-    /// Keepalives.
+    /// The number of keepalives.
     pub(crate) kas: u8,
-    /// Checkpoints.
+    /// The number of checkpoints.
     pub(crate) ckpts: u8,
     pub(crate) revoke: bool,
-    /// Per group.
+    /// The number of attaches per group.
     pub(crate) attaches: u8,
     pub(crate) home_changes: u8,
     pub(crate) group_changes: u8,
     pub(crate) mv: bool,
-    /// The id is granted again after its end.
+    /// Whether the lease id is granted again after the lease ends.
     pub(crate) regrant: bool,
-    // protocol
+    // The protocol variants.
     pub(crate) attach: Attach,
-    /// Keepalives wait while a begin is in flight.
+    /// Whether keepalives are not acknowledged while a begin is in flight.
     pub(crate) ka_hold: bool,
-    /// A keepalive replicates the end of a checkpoint before its answer.
+    /// Whether a keepalive clears an applied checkpoint through the log before it is acknowledged.
     pub(crate) ka_clears: bool,
-    /// ... also of one that is in flight.
+    /// Whether a keepalive also clears a checkpoint that is still in flight.
     pub(crate) ka_inflight: bool,
-    /// No checkpoint is proposed while a renewal is in flight.
+    /// Whether checkpoints are withheld while a renewal is in flight.
     pub(crate) serial: bool,
-    /// TTL is promised from the keepalive's arrival (else from its answer).
+    /// Whether the TTL is promised from the keepalive's arrival, rather than from its response.
     pub(crate) from_arrival: bool,
-    /// A new leader starts with the full TTL if there is no checkpoint (else with the old deadline's rest: 1).
+    /// Whether a new leader starts with the full TTL if there is no checkpoint, rather than with the old remainder of 1
+    /// tick.
     pub(crate) new_full: bool,
-    /// Drops name the incarnation.
+    /// Whether drops identify the incarnation.
     pub(crate) drop_inc: bool,
-    /// 0 nothing said; 1 target registers before it owns; 2 after it owns, before the source forgets.
+    /// When a move's target registers: 0 never, 1 before it owns the key, 2 after it owns the key but before the source
+    /// deletes its copy.
     pub(crate) mv_rule: u8,
-    /// End only after all attached groups dropped.
+    /// Whether the end waits until all registered groups have dropped their keys.
     pub(crate) end_waits: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Attach {
-    /// Registers once at home, then attaches; a drop removes the record.
+    /// The group registers once at the home group and then attaches. A drop removes the record.
     Late,
     /// A drop leaves a tombstone in the group.
     Tombstone,
-    /// The group writes an open record first; the drop removes it; the attach needs that very record.
+    /// The group first writes an open record, which a drop removes. An attach requires that exact record.
     Open,
-    /// Wrong: attaches and registers afterwards.
+    /// Wrong: the group attaches first and registers afterwards.
     NoHome,
 }
 
@@ -106,9 +109,9 @@ const DROP: u8 = 9; // arg: incarnation
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Hash)]
 pub(crate) struct Entry {
-    /// One of the kinds above; 0 is no entry.
+    /// One of the entry kinds above, or 0 for no entry.
     kind: u8,
-    /// See there.
+    /// The argument, whose meaning depends on the kind.
     arg: u8,
 }
 
@@ -118,25 +121,25 @@ fn entry(kind: u8, arg: u8) -> Entry {
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct Group {
-    /// Proposals in flight.
+    /// The in-flight proposals.
     q: [Entry; 2],
-    /// Their number.
+    /// The number of in-flight proposals.
     qn: u8,
-    /// 0 none 1 open 2 registered 3 tombstone.
+    /// The lease record: 0 none, 1 open, 2 registered, 3 tombstone.
     rec: u8,
-    /// Open records written so far.
+    /// The number of open records written so far.
     turn: u8,
-    /// Whether the leased key is there.
+    /// Whether the leased key exists.
     key: u8,
-    /// Leader: register sent for this open record + 1.
+    /// 1 + the open record whose registration the leader is waiting for, or 0 for none.
     wait: u8,
-    /// Register messages, by open record.
+    /// The registration requests, by open record.
     sent: u8,
-    /// Answers, by open record.
+    /// The registration responses, by open record.
     ok: u8,
-    /// Changes of leader.
+    /// The number of leader changes so far.
     lc: u8,
-    /// Attaches to come.
+    /// The number of remaining attaches.
     left: u8,
 }
 
@@ -144,49 +147,49 @@ pub(crate) struct Group {
 pub(crate) struct State {
     /// The violation, 0 for none.
     bad: u8,
-    /// The tick.
+    /// The current tick.
     now: u8,
-    /// 1 live 2 begun 3 ended.
+    /// The lease state: 1 live, 2 ending, 3 ended.
     st: u8,
     /// The incarnation.
     inc: u8,
-    /// Groups registered at home.
+    /// The groups registered at the home group.
     mask: u8,
-    /// Groups whose drop is confirmed.
+    /// The groups whose drop is acknowledged.
     acked: u8,
-    /// The rest of the TTL that a checkpoint left, 0 for none.
+    /// The remaining TTL stored by a checkpoint, or 0 for none.
     ckpt: u8,
-    /// Proposals in flight at home.
+    /// The in-flight proposals of the home group.
     q: [Entry; 2],
-    /// Their number.
+    /// The number of in-flight proposals.
     qn: u8,
-    /// The time at which the home leader lets it expire.
+    /// The tick at which the home leader expires the lease.
     deadline: u8,
-    /// A begin is in flight.
+    /// Whether a begin is in flight.
     begin_fl: u8,
-    /// A checkpoint is in flight.
+    /// Whether a checkpoint is in flight.
     ck_fl: u8,
-    /// Changes of the home leader.
+    /// The number of leader changes in the home group so far.
     lc: u8,
-    /// 0 none 1 arrived 2 leadership confirmed 3 waits for its entry.
+    /// The keepalive's phase: 0 none, 1 arrived, 2 leadership confirmed, 3 waiting for its entry.
     ka: u8,
-    /// The arrival of the keepalive.
+    /// The arrival time of the keepalive.
     ka_t: u8,
-    /// Its leader is deposed.
+    /// Whether the leader that holds the keepalive is deposed.
     ka_old: u8,
-    /// Keepalives to come.
+    /// The number of remaining keepalives.
     kas: u8,
-    /// Checkpoints to come.
+    /// The number of remaining checkpoints.
     ckpts: u8,
-    /// Whether it was revoked.
+    /// Whether explicit revocation is disabled.
     revoked: u8,
-    /// Until when clients were promised the lease.
+    /// The tick until which clients were promised the lease.
     promise: u8,
-    /// The groups with keys.
+    /// The groups that hold keys.
     g: [Group; 2],
-    /// 0 none 1 frozen 2 owned by the target 3 registered 4 forgotten.
+    /// The move's phase: 0 none, 1 frozen, 2 owned by the target, 3 registered, 4 deleted at the source.
     mv: u8,
-    /// The key in the content that moves.
+    /// Whether the moved content includes the key.
     content: u8,
 }
 
@@ -214,7 +217,7 @@ const BAD: [&str; 5] = [
     "a key of an ended lease is visible",
     "expired before the TTL after an acknowledged keepalive",
     "a drop of an earlier incarnation removes a key of the new one",
-    "lease ended while a group had not dropped",
+    "the lease ended before a group dropped its keys",
 ];
 impl Model for Lease {
     type State = State;

@@ -1,4 +1,4 @@
-//! Events: only printed, in counterexamples.
+//! The actions of the model, which are only used to print counterexamples.
 
 use std::fmt;
 

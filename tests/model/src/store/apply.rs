@@ -1,4 +1,4 @@
-//! The effects of an entry when it is applied: pure, the same on every replica.
+//! Applies log entries. The effects are pure and identical on every replica.
 
 use super::*;
 
@@ -39,7 +39,7 @@ impl Store {
         let ks = self.keys_of(op);
         for k in 0..NK {
             if ks >> k & 1 == 1 && !self.owner(s, k, g) {
-                return; // moved
+                return; // The key has moved.
             }
         }
         let last = if self.guard_key {
@@ -52,7 +52,7 @@ impl Store {
             s.g[g].maxrev
         };
         if self.guard && it.rev <= last {
-            return; // refused, gets a new grant
+            return; // The write is rejected and gets a new revision.
         }
         for k in 0..NK {
             if ks >> k & 1 == 1 && self.locked(s, g, k) {
@@ -74,10 +74,10 @@ impl Store {
             || r.tomb >> a & 1 == 1
             || !self.owner(s, g, g)
         {
-            return; // busy, or over
+            return; // The key is locked, or the attempt has finished.
         }
         if g == 0 && s.dec[t][a][0] != 0 {
-            return; // the coordinator has decided this attempt already
+            return; // The coordinator has already decided this attempt.
         }
         let rv = Self::lastv(s, g);
         s.rec[g][t] = Record {
@@ -96,7 +96,7 @@ impl Store {
             s.drv[t] = [0; 3];
         }
         if s.dec[t][a][0] != 0 || s.g[0].dd >> t & 1 == 1 {
-            return; // first record wins
+            return; // The first decision wins.
         }
         if self.coord_first && !(s.rec[0][t].st == 1 && s.rec[0][t].att == it.att) {
             return;

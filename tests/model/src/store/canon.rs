@@ -1,9 +1,9 @@
-//! Dense renumbering of revisions, so that states that differ in nothing else are one.
+//! State canonicalization, which merges states that differ only in their revision numbers.
 
 use super::*;
 
 impl Store {
-    /// Dense renumbering of revisions and erasure of what can't matter any more.
+    /// Renumbers revisions densely and clears fields that no longer affect behaviour.
     pub(crate) fn canon(&self, s: &mut State) {
         let mut unborn = false;
         let mut snap = u8::MAX;
@@ -33,7 +33,7 @@ impl Store {
                 _ => {}
             }
             if matches!(self.ops[o], Op::R(..) | Op::D(..)) && q.ph == 1 {
-                unborn = true; // takes its floor again
+                unborn = true; // The read will take a new floor.
             }
         }
         if !unborn {

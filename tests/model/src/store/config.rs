@@ -1,136 +1,138 @@
-//! A case: its operations, its bounds, and the choices of the protocol.
+//! The configuration of a case: its operations, bounds and protocol variants.
 
-/// Keys.
+/// The number of keys.
 pub(crate) const NK: usize = 3;
-/// Operations.
+/// The maximum number of operations.
 pub(crate) const NO: usize = 6;
-/// Revisions kept of a key.
+/// The maximum number of revisions kept per key.
 pub(crate) const H: usize = 6;
-/// Proposals in flight.
+/// The maximum number of in-flight proposals.
 pub(crate) const Q: usize = 3;
-/// Transactions.
+/// The maximum number of transactions.
 pub(crate) const NT: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Op {
     None,
-    /// Write one key.
+    /// A write of one key.
     W(u8),
-    /// Transaction in one group: reads the first, writes the second (both in group 1).
+    /// A single-group transaction that reads the first key and writes the second. Both are in group 1.
     RW(u8, u8),
-    /// Linearizable read of a key through a router.
+    /// A linearizable read of a key through a router.
     R(u8, u8),
-    /// Linearizable read of a directory: a mask of keys of one group, in one step.
+    /// A linearizable read of a directory: a mask of keys in one group, read atomically.
     D(u8, u8),
-    /// Snapshot read of a mask of keys through a router.
+    /// A snapshot read of a mask of keys through a router.
     S(u8, u8),
-    /// Cross-group: reads and writes x and y.
+    /// A cross-group transaction that reads and writes x and y.
     T,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Wait {
-    /// Reads look only at what is applied.
+    /// Reads do not wait, and see only the applied state.
     None,
-    /// Grants up to at_least (the design's sentence).
+    /// Reads wait for grants up to `at_least`, as in the naive protocol.
     AtLeast,
-    /// All outstanding writes of the key when the read arrived.
+    /// Reads wait for all writes of the key that were outstanding when the read arrived.
     Key,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Store {
-    /// The operations of clients.
+    /// The client operations.
     pub(crate) ops: [Op; NO],
-    /// 1: all seen values are shared.
+    /// The number of routers. With one, all clients share the highest revision seen.
     pub(crate) routers: u8,
-    /// Changes of leader, by group.
+    /// The maximum number of leader changes in each group.
     pub(crate) changes: [u8; 2],
-    /// The number of times that a write is sent.
+    /// The maximum number of times that a write is sent.
     pub(crate) tries: u8,
-    /// Attempts of a transaction.
+    /// The maximum number of attempts per transaction.
     pub(crate) attempts: u8,
-    /// Proposals in flight, of a group.
+    /// The maximum number of in-flight proposals per group.
     pub(crate) qcap: u8,
-    // choices of the protocol
+    // The protocol variants.
     pub(crate) wait: Wait,
-    /// Reply revision = max(at_least, group's last applied); else max(at_least, key's).
+    /// Whether a read reports the maximum of `at_least` and the group's last applied revision. Otherwise the key's
+    /// revision replaces the latter.
     pub(crate) reply_max_applied: bool,
-    /// The guard looks only at the keys touched.
+    /// Whether the guard considers only the keys that the write accesses.
     pub(crate) guard_key: bool,
-    /// Apply refuses a write whose revision is not above all applied in the group.
+    /// Whether `apply` rejects a write whose revision is not above every revision applied in the group.
     pub(crate) guard: bool,
-    /// Waits include grants asked for and not yet received.
+    /// Whether reads also wait for grants that are requested but not yet received.
     pub(crate) asked_counts: bool,
-    /// Snapshot waits for grants <= R.
+    /// Whether a snapshot read at R waits for grants at or below R.
     pub(crate) snap_grants: bool,
-    /// Snapshot confirms leadership.
+    /// Whether a snapshot read confirms leadership.
     pub(crate) snap_index: bool,
-    /// Reads wait for prepared locks.
+    /// Whether reads wait for the locks of prepared transactions.
     pub(crate) locks_read: bool,
-    /// A write that hits a lock is parked and executed with its old revision.
+    /// Whether a write that encounters a lock is parked and later executed with its old revision.
     pub(crate) parked: bool,
-    /// Commit revision asked for before all are prepared.
+    /// Whether the commit revision is requested before all participants are prepared.
     pub(crate) early_c: bool,
-    /// Recovery: abort with no record in the coordinator's log.
+    /// Whether recovery aborts without a record in the coordinator's log.
     pub(crate) abort_free: bool,
-    /// A leader that steps down takes its proposals for dead and answers waiting reads.
+    /// Whether a leader that steps down assumes that its proposals are lost and serves the waiting reads.
     pub(crate) deposed_dead: bool,
-    /// A grant is kept over a change of leader (same node leads again).
+    /// Whether a grant survives a leader change and is used when the same node leads again.
     pub(crate) keep_grant: bool,
-    /// A block may be used by operations that came after it was asked for.
+    /// Whether operations may use a block that was requested before they arrived.
     pub(crate) prefetch: bool,
-    /// Transaction answered after Decide.
+    /// Whether a transaction is acknowledged directly after Decide.
     pub(crate) answer_early: bool,
-    /// Decision forgotten once all confirmed.
+    /// Whether the decision is removed once all participants have acknowledged it.
     pub(crate) gc: bool,
-    /// Participants remember aborted attempts.
+    /// Whether participants keep tombstones of aborted attempts.
     pub(crate) tomb: bool,
-    /// The coordinator's own Prepare first; Decide(commit) needs it still prepared.
+    /// Whether the coordinator prepares first, and must still be prepared to decide a commit.
     pub(crate) coord_first: bool,
-    /// A yes counts only as the answer to this very driver's own question.
+    /// Whether a yes vote counts only as the response to the current driver's own request.
     pub(crate) fresh_votes: bool,
-    /// A new coordinator leader may go on with a prepared transaction.
+    /// Whether a new coordinator leader may resume a prepared transaction.
     pub(crate) resume: bool,
-    /// A Prepare message may be lost.
+    /// Whether a Prepare message may be lost.
     pub(crate) lossy: bool,
-    /// Participants don't ask.
+    /// Whether participants never query the coordinator for the outcome.
     pub(crate) no_recovery: bool,
-    // watch
+    // Watches.
     pub(crate) watch: bool,
-    /// The resolved revision, held back by prepared transactions.
+    /// Whether prepared transactions hold back the resolved revision.
     pub(crate) f_prepared: bool,
-    /// The resolved revision, held back by grants outstanding.
+    /// Whether outstanding grants hold back the resolved revision.
     pub(crate) f_asked: bool,
-    /// Progress on demand confirms leadership.
+    /// Whether an on-demand progress notification confirms leadership.
     pub(crate) f_index: bool,
-    /// Wrong: the router delivers what has come, without waiting for the other stream.
+    /// Wrong: the router delivers events without waiting for the other stream.
     pub(crate) eager_merge: bool,
-    /// Also marks the last applied revision with no look at outstanding grants.
+    /// Whether a group also reports its last applied revision as progress, without checking outstanding grants.
     pub(crate) f_passive: bool,
-    // move of x
+    // The move of x.
     pub(crate) mv: bool,
-    /// 0 none, 1 target's log first, 2 source unfreezes first.
+    /// How a move aborts: 0 never, 1 in the target's log first, 2 by unfreezing the source first.
     pub(crate) mv_abort: u8,
-    /// Target owns only if the content is complete.
+    /// Whether the target takes ownership only if the content is complete.
     pub(crate) own_complete: bool,
-    /// Prepared transactions drain before the last content.
+    /// Whether prepared transactions drain before the last content is sent.
     pub(crate) own_drain: bool,
-    /// Target's last revision is raised by `owns` to: 0 nothing, 1 x's last, 2 a revision granted after the freeze.
+    /// The floor to which taking ownership raises the target's last revision: 0 none, 1 the last revision of x, 2 a
+    /// revision granted after the freeze.
     pub(crate) own_floor: u8,
-    /// De-duplication entries move.
+    /// Whether deduplication entries move with the vnode.
     pub(crate) mv_dedupe: bool,
-    /// Transaction's request id remembered by each participant (else by the coordinator only).
+    /// Whether each participant records the transaction's request id, rather than only the coordinator.
     pub(crate) dedupe_parts: bool,
-    /// Frozen source refuses reads.
+    /// Whether a frozen source rejects reads.
     pub(crate) freeze_reads: bool,
-    /// Wrong: the watch goes on at the target's stream position.
+    /// Wrong: the watch resumes at the target's stream position.
     pub(crate) mv_resub_target: bool,
-    /// Progress of a vnode counts only from its owner.
+    /// Whether only the owner of a vnode may report its progress.
     pub(crate) mv_watch_sub: bool,
 }
 
-/// The first wording of the design.
+/// The naive protocol, without the rules that the counterexamples require.
 pub(crate) const NATURAL: Store = Store {
     ops: [Op::None; NO],
     routers: 2,
@@ -178,7 +180,7 @@ pub(crate) const NATURAL: Store = Store {
     mv_watch_sub: true,
 };
 
-/// The rules as they are.
+/// The actual protocol.
 pub(crate) const REPAIRED: Store = Store {
     wait: Wait::Key,
     reply_max_applied: false,

@@ -1,4 +1,4 @@
-//! The steps of a group's leader: grants, proposals, commits; and its change.
+//! The steps of a group's leader: grants, proposals, commits and leader changes.
 
 use super::*;
 
@@ -61,7 +61,7 @@ impl Store {
             n.g[g].seq = NO_ITEM;
         }
         if self.keep_grant && gr.seq.rev > 0 {
-            // the grant is remembered by the old node and comes back after the writes of the next leader
+            // The old node keeps the grant, and uses it after the next leader's writes.
             n.g[g].spare = gr.seq.rev;
             n.g[g].parked = NO_ITEM;
             n.g[g].seq = NO_ITEM;
@@ -99,7 +99,8 @@ impl Store {
         }
     }
 
-    /// The step-down is seen by the waiting snapshot: it reads without the proposals, which then survive.
+    /// Models a step-down that a waiting snapshot read observes. The read ignores the in-flight proposals, which then
+    /// commit anyway.
     fn step_down(&self, s: &State, g: usize, out: &mut Vec<(Action, State)>) {
         let mut n = *s;
         let gr = s.g[g];

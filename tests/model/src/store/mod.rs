@@ -1,14 +1,17 @@
-//! Models B (strict serializability, two-phase commit), C (watch) and D (move of a vnode), over two groups.
+//! Models B (strict serializability, two-phase commit), C (watches) and D (vnode moves), over two groups.
 //!
-//! A group = applied state machine + queue of proposals in flight (commit in order) + the leader's volatile state.
-//! A leader change drops the queue and the volatile state; that a prefix of the queue survives is covered, because
-//! the prefix may commit just before the change. What a deposed leader can still do without its log (send late
-//! messages, answer a read that it evaluated) is covered by messages that stay deliverable for ever and by the
-//! floor/rt bookkeeping; the variants that let it do more keep what they need (`stale`).
-//! Keys: x=0 (group 0, may move to group 1), y=1 and m=2 (group 1). Revisions are renumbered densely in each state.
-//! Placement of reads: each completed operation has the least point L at which it can stand; `rt` is the largest L
-//! completed; an operation that starts takes it as its floor; `rf[k]` = a read of k stands there, so a later write
-//! of k at or below it is a violation.
+//! A group consists of its applied state machine, a queue of in-flight proposals that commit in order, and the leader's
+//! volatile state. A leader change discards the queue and the volatile state. A surviving prefix of the queue is
+//! covered, because the prefix may commit just before the change. A deposed leader can still send late messages and
+//! respond to a read that it has evaluated. Messages that remain deliverable forever and the `floor`/`rt` bookkeeping
+//! cover both. Variants that let it do more keep the state they need in `stale`.
+//!
+//! The keys are x=0 (in group 0, may move to group 1), y=1 and m=2 (in group 1). Revisions are renumbered densely in
+//! each state.
+//!
+//! Each completed operation has an earliest possible serialization point L. `rt` is the largest L of any completed
+//! operation, and a starting operation takes it as its floor. `rf[k]` is the point of a read of k, so a later write of
+//! k at or below it is a violation.
 
 use crate::checker::Model;
 
@@ -28,7 +31,7 @@ pub(crate) use action::*;
 pub(crate) use cases::cases;
 pub(crate) use config::*;
 
-// kinds of entries in flight
+// The kinds of in-flight entries.
 const WR: u8 = 1;
 const PREP: u8 = 2;
 const DECC: u8 = 3;
@@ -45,13 +48,13 @@ const FORGET: u8 = 13;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Item {
-    /// One of the kinds above; 0 is no entry.
+    /// One of the entry kinds above, or 0 for no entry.
     kind: u8,
-    /// Operation, or dedupe mask of a content entry.
+    /// The operation, or the deduplication mask of a content entry.
     op: u8,
-    /// Attempt of a transaction.
+    /// The attempt number of a transaction.
     att: u8,
-    /// Revision, or length of content.
+    /// The revision, or the length of the content.
     rev: u8,
 }
 
@@ -62,59 +65,59 @@ const fn item(kind: u8, op: u8, att: u8, rev: u8) -> Item {
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct OpState {
-    /// 0 not begun; 1 begun; 2 R: at the leader / S: has R; 9 done.
+    /// The phase: 0 not started, 1 started, 2 at the leader (`R`) or revision assigned (`S`), 9 done.
     ph: u8,
-    /// The revision that was complete when it began.
+    /// The highest completed revision when the operation started.
     floor: u8,
-    /// `at_least` of its router.
+    /// The `at_least` revision of the operation's router.
     al: u8,
-    /// R: outstanding writes ahead; S: R.
+    /// For `R`, the number of outstanding writes ahead of the read. For `S`, the snapshot revision.
     aux: u8,
-    /// S: what was read, by key.
+    /// For `S`, the version read for each key.
     v: [u8; NK],
-    /// S: groups evaluated.
+    /// For `S`, the groups that have been read.
     got: u8,
-    /// The number of times that it was sent.
+    /// The number of times that the operation was sent.
     tries: u8,
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct Group {
-    /// Proposals in flight.
+    /// The in-flight proposals.
     q: [Item; Q],
-    /// Their number.
+    /// The number of in-flight proposals.
     qn: u8,
-    /// The leader's open ask, or the grant it holds.
+    /// The leader's pending revision request, or the grant that it holds.
     seq: Item,
-    /// Prefetch: a revision of an old block.
+    /// A prefetched revision left over from an old block.
     spare: u8,
-    /// A write that waits in the state for an unlock (variants).
+    /// A write that waits in the state machine for an unlock (variants only).
     parked: Item,
-    /// Changes of leader.
+    /// The number of leader changes so far.
     lc: u8,
     /// The highest revision applied.
     maxrev: u8,
-    /// Watch: progress of stream g.
+    /// The progress revision of this group's watch stream.
     p: u8,
-    /// De-duplication: operations known here.
+    /// The operations in the deduplication table.
     dd: u8,
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct Record {
-    /// 0 none 1 prepared 2 committed.
+    /// The state: 0 none, 1 prepared, 2 committed.
     st: u8,
-    /// The attempt.
+    /// The attempt number.
     att: u8,
-    /// Aborted attempts that are remembered.
+    /// The aborted attempts that have a tombstone.
     tomb: u8,
-    /// The revision of the key when it was prepared.
+    /// The revision of the key at Prepare.
     rv: u8,
-    /// Attempts for which a yes was ever sent.
+    /// The attempts for which a yes vote was ever sent.
     yes: u8,
-    /// Attempts whose Prepare message is lost.
+    /// The attempts whose Prepare message was lost.
     lost: u8,
-    /// Watch: last applied revision of the group when it was prepared.
+    /// The group's last applied revision at Prepare, used by watches.
     lo: u8,
 }
 
@@ -124,74 +127,76 @@ pub(crate) struct State {
     bad: u8,
     /// The last revision granted.
     next: u8,
-    /// The largest point of what is complete.
+    /// The largest serialization point of any completed operation.
     rt: u8,
-    /// The highest revision seen, by router.
+    /// The highest revision that each router has seen.
     seen: [u8; 2],
     /// The operations.
     ops: [OpState; NO],
     /// The groups.
     g: [Group; 2],
-    /// Revisions of each key.
+    /// The revisions of each key.
     hist: [[u8; H]; NK],
-    /// Their number.
+    /// The number of revisions of each key.
     hn: [u8; NK],
-    /// A completed read of the key stands at this.
+    /// The serialization point of the latest completed read of each key.
     rf: [u8; NK],
-    /// Length of history at the last change of leader (variants).
+    /// The length of each key's history at the last leader change (variants only).
     stale: [u8; NK],
-    /// The records of a transaction in a group.
+    /// The record of each transaction in each group.
     rec: [[Record; NT]; 2],
-    /// State 0 idle 1 running 2 asked 3 has c 4 deciding; attempt; c.
+    /// Each driver's state, attempt and commit revision. The states are 0 idle, 1 running, 2 revision requested, 3
+    /// revision granted and 4 deciding.
     drv: [[u8; 3]; NT],
-    /// By attempt: 0 none 1 commit 2 abort; c.
+    /// Each attempt's decision (0 none, 1 commit, 2 abort) and commit revision.
     dec: [[[u8; 2]; 2]; NT],
-    /// Attempts begun.
+    /// The number of attempts started.
     sent: [u8; NT],
-    /// Of the driver (fresh_votes).
+    /// The votes that each driver has collected, for `fresh_votes`.
     votes: [u8; NT],
-    // move
-    /// 0 owned 1 frozen 2 forgotten.
+    // The vnode move.
+    /// The source's state: 0 owned, 1 frozen, 2 deleted.
     src: u8,
-    /// 0 none 1 arriving 2 owned 3 aborted.
+    /// The target's state: 0 none, 1 receiving, 2 owned, 3 aborted.
     dst: u8,
-    /// Length of x's history at the target.
+    /// The length of x's history at the target.
     cp: u8,
-    /// Its de-duplication entries.
+    /// The deduplication entries copied to the target.
     cpd: u8,
     /// Whether routers have the new map.
     map: u8,
-    /// Length of x's history that `own` names, + 1.
+    /// 1 + the length of x's history that the `own` message specifies.
     own_sent: u8,
     /// The revision that `own` carries.
     own_rev: u8,
-    /// Group from which the watch reads x.
+    /// The group from which the watch reads x.
     sub: u8,
-    /// Unfreeze decided.
+    /// Whether the source has decided to unfreeze.
     mvab: u8,
 }
 
 const BAD: [&str; 16] = [
     "",
     "order by key: a write of the key is applied below an earlier one",
-    "a completed read should have seen this write (or reply revision too high)",
-    "watch: an event at or below a progress mark already given",
-    "a write's revision is not above what was completed before it began",
-    "snapshot revision below what was completed before it began",
+    "a completed read should have seen this write (or its response revision is too high)",
+    "watch: an event at or below a progress revision already reported",
+    "a write's revision is not above an operation that completed before it started",
+    "a snapshot's revision is below an operation that completed before it started",
     "snapshot: not the state at R",
-    "transaction: what it read changed before its commit revision",
-    "transaction half applied: committed without a prepared participant",
-    "transaction half applied: a participant aborts what is committed",
+    "transaction: its read set changed before its commit revision",
+    "transaction partially applied: committed without a prepared participant",
+    "transaction partially applied: a participant aborts a committed transaction",
     "applied twice",
     "read is stale",
     "two owners",
     "moved content incomplete: writes lost",
     "single-group transaction read from the future",
-    "an operation applied by a group that doesn't own the key",
+    "an operation is applied by a group that does not own the key",
 ];
 
 impl Store {
-    /// The transactions are the first operations of a case: the index of the operation is that of the transaction.
+    /// Returns the number of transactions. They are the first operations of a case, so a transaction's index is its
+    /// operation's index.
     fn ts(&self) -> usize {
         self.ops.iter().take_while(|o| **o == Op::T).count()
     }
@@ -247,7 +252,7 @@ impl Store {
             s.bad = 3;
         }
         if s.hn[k] as usize == H {
-            // canon() keeps histories short; drop the oldest if a snapshot pins more
+            // `canon()` keeps histories short. Drop the oldest version if a snapshot pins more.
             s.hist[k].copy_within(1.., 0);
             s.hn[k] -= 1;
         }
@@ -265,7 +270,7 @@ impl Store {
         s.ops[op].ph = 9;
     }
 
-    /// Executes a write (unlocked, owned, not seen).
+    /// Executes a write whose key is unlocked and owned, and which is not a duplicate.
     fn execute(&self, s: &mut State, g: usize, op: usize, rev: u8) {
         if s.ops[op].ph == 9 {
             s.bad = 10;
@@ -352,11 +357,11 @@ impl Model for Store {
 
     fn terminal(&self, s: &State) -> Option<&'static str> {
         if Self::prepared(s, 0) || Self::prepared(s, 1) {
-            return Some("a transaction stays prepared for ever");
+            return Some("a transaction stays prepared forever");
         }
         for o in 0..NO {
             if matches!(self.ops[o], Op::R(..) | Op::D(..) | Op::S(..)) && s.ops[o].ph != 9 {
-                return Some("a read waits for ever");
+                return Some("a read waits forever");
             }
         }
         if self.watch
@@ -366,7 +371,7 @@ impl Model for Store {
             return Some("watch: an event is never delivered");
         }
         if self.mv && (s.src == 1 || s.dst == 1 && s.mvab == 0) {
-            return Some("a move never ends");
+            return Some("a move never completes");
         }
         None
     }

@@ -1,4 +1,4 @@
-//! Move of key x from group 0 to group 1.
+//! The move of key x from group 0 to group 1.
 
 use super::*;
 

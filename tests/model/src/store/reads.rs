@@ -74,13 +74,13 @@ impl Store {
             return;
         }
         if self.mv && k == 0 && !self.owner(s, 0, g) && (self.freeze_reads || g == 1) {
-            // answered `moved`: the router tries again
+            // The read fails with `moved`, and the router retries.
             let mut n = *s;
             n.ops[o] = OpState {
                 ph: 1,
                 ..OpState::default()
             };
-            out.push((Action::Move("read answered: moved"), n));
+            out.push((Action::Move("read rejected: moved"), n));
             return;
         }
         let mut n = *s;
@@ -144,7 +144,7 @@ impl Store {
             ));
         } else if q.ph == 2 {
             for g in 0..2 {
-                // keys of the mask served by g and not read yet
+                // The keys of the mask that group g serves and that have not been read yet.
                 let mut ks = 0u8;
                 for k in 0..NK {
                     if mask >> k & 1 == 1 && q.got >> k & 1 == 0 && self.owner(s, k, g) {
@@ -161,7 +161,7 @@ impl Store {
         }
     }
 
-    /// The part that one group answers; `old`: a deposed leader does.
+    /// Reads one group's part of a snapshot. If `old` is set, a deposed leader serves it.
     fn snapshot_at(
         &self,
         s: &State,

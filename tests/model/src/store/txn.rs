@@ -12,7 +12,7 @@ impl Store {
     }
 
     fn starting(&self, s: &State, t: usize, out: &mut Vec<(Action, State)>) {
-        // the coordinator's leader starts an attempt, or goes on with one that it finds prepared
+        // The coordinator's leader starts an attempt, or resumes one that it finds prepared.
         if s.drv[t][0] == 0
             && s.ops[t].ph != 9
             && s.sent[t] < self.attempts
@@ -52,7 +52,7 @@ impl Store {
     }
 
     fn preparing(&self, s: &State, t: usize, out: &mut Vec<(Action, State)>) {
-        // prepare messages stay deliverable for ever
+        // Prepare messages remain deliverable forever.
         for g in 0..2 {
             for a in 0..s.sent[t] {
                 let refused = s.rec[g][t].tomb >> a & 1 == 1
@@ -75,7 +75,7 @@ impl Store {
                     continue;
                 }
                 if self.coord_first && g == 0 && s.rec[0][t].yes >> a & 1 == 1 {
-                    continue; // the position of the coordinator's Prepare is the attempt's name: it can't come twice
+                    continue; // The log position of the coordinator's Prepare identifies the attempt, so it cannot be applied twice.
                 }
                 if let Some(n) = self.enqueue(s, g, item(PREP, t as u8, a, 0)) {
                     out.push((
@@ -150,7 +150,7 @@ impl Store {
 
     fn asking(&self, s: &State, t: usize, out: &mut Vec<(Action, State)>) {
         let d = s.drv[t][0];
-        // the coordinator's own prepared record with nobody driving it, and a participant that asks
+        // Recovery starts from a prepared coordinator record without a driver, or from a participant's status query.
         for g in 0..2 {
             if s.rec[g][t].st != 1 || self.no_recovery && g == 1 {
                 continue;

@@ -1,4 +1,4 @@
-//! Watch: progress of the streams of two groups.
+//! Watches: the progress of the two groups' streams.
 
 use super::*;
 
@@ -20,10 +20,10 @@ impl Store {
         }
         if self.mv && s.sub == 0 && s.dst == 2 {
             let mut n = *s;
-            n.sub = 1; // goes on from the vnode's own progress: its history has moved too
+            n.sub = 1; // The watch resumes from the vnode's own progress, because the history moved with the vnode.
             if self.mv_resub_target {
                 n.g[0].p = n.g[0].p.max(s.g[1].p);
-                // what lies between the two positions is skipped
+                // The events between the two positions are skipped.
                 if s.hist[0][..s.hn[0] as usize]
                     .iter()
                     .any(|r| *r > s.g[0].p && *r <= n.g[0].p)
@@ -35,13 +35,13 @@ impl Store {
         }
     }
 
-    /// Whether a mark of the group says something about the stream.
+    /// Whether the group's progress notifications apply to the stream.
     fn covers(&self, s: &State, st: usize, g: usize, out: &mut Vec<(Action, State)>) -> bool {
         if st == 0 && self.mv {
             if s.sub as usize != g {
                 return false;
             }
-            // a group's marks cover x only up to the point where it stopped to own it
+            // A group's marks cover x only up to the point where it gave up ownership.
             if !self.owner(s, 0, g) && self.mv_watch_sub {
                 if g == 0 && s.src != 0 {
                     let r = Self::lastv(s, 0);
@@ -74,7 +74,7 @@ impl Store {
                 continue;
             }
             if self.f_prepared && Self::prepared(s, g) {
-                // held at what was applied when the oldest undecided one was prepared
+                // Progress is held at the revision that was applied when the oldest undecided transaction prepared.
                 let lo = s.rec[g]
                     .iter()
                     .filter(|r| r.st == 1)

@@ -1,4 +1,4 @@
-//! Client operations: which are under way, writes, and the transaction of one group that a moved one becomes.
+//! Client operations: their dispatch, writes, and transactions that become single-group after a move.
 
 use super::*;
 
@@ -68,7 +68,8 @@ impl Store {
 
     fn moved_txn(&self, s: &State, o: usize, out: &mut Vec<(Action, State)>) {
         let q = s.ops[o];
-        // after the move: one group, one entry (also a retry by a router with the new map)
+        // After the move, the transaction is one entry in one group. This also covers a retry by a router with the new
+        // map.
         if self.mv && s.map == 1 && q.tries < 1 && s.g[1].seq.kind == 0 && !self.locked(s, 1, 1) {
             let mut n = *s;
             n.ops[o].tries += 1;

@@ -1,4 +1,4 @@
-//! Watches and reads at the compacted revision, which is kept.
+//! Watches and reads at the compacted revision, which is retained.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use super::*;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// A program that reads the store and watches from the revision of the answer, as many do, isn't cut off by a
-/// compaction up to the newest revision; and gets what happened at it, also once the rest is removed.
+/// Many clients read the store and then watch from the revision of the response. A compaction up to the latest revision
+/// does not cancel such a watch, which receives the events of that revision even after older history is removed.
 #[test]
-fn a_watch_may_begin_at_the_compacted_revision() {
+fn watch_can_start_at_the_compacted_revision() {
     let cluster = Cluster::start(Options::nodes(3));
     let revisions = run(async {
         let mut talk = Talk::begin(node(&cluster, 1)).await;
@@ -35,7 +35,7 @@ fn a_watch_may_begin_at_the_compacted_revision() {
         let scrape = Scrape::of(&mut cluster.client(node));
         scrape.sum("caucus_shard_compacted_records_total", &[]) >= 2.0
     };
-    wait_until("the rest to be removed", LIMIT, || {
+    wait_until("older history to be removed", LIMIT, || {
         cluster.nodes().into_iter().all(removed)
     });
     run(async {
@@ -47,7 +47,7 @@ fn a_watch_may_begin_at_the_compacted_revision() {
     through_the_gateway(&cluster, revisions[3]);
 }
 
-/// Up to one of the writes.
+/// Compacts up to the revision of the write with this index.
 async fn compact(talk: &mut Talk, write: usize) {
     let request = CompactionRequest {
         revision: talk.revisions[write],
@@ -75,7 +75,14 @@ async fn told_from_there(talk: &mut Talk) {
     let event = &told.events[0];
     assert_eq!(event.r#type(), EventType::Delete);
     assert_eq!(event.kv.as_ref().expect("a key").mod_revision, compacted);
-    assert_eq!(event.prev_kv.as_ref().expect("the value before").value, "3");
+    assert_eq!(
+        event
+            .prev_kv
+            .as_ref()
+            .expect("the event has a previous value")
+            .value,
+        "3"
+    );
 
     talk.ask(from(compacted - 1));
     let created = talk.next().await;
@@ -83,10 +90,13 @@ async fn told_from_there(talk: &mut Talk) {
     let ended = talk.next().await;
     assert!(ended.canceled && ended.events.is_empty(), "{ended:?}");
     assert_eq!(ended.watch_id, created.watch_id);
-    assert_eq!(ended.compact_revision, compacted, "where it may begin");
+    assert_eq!(
+        ended.compact_revision, compacted,
+        "the earliest revision that can be watched"
+    );
 }
 
-/// A revision below zero was never there.
+/// A negative revision is reported as compacted.
 async fn below_zero(talk: &mut Talk) {
     talk.ask(from(-1));
     let refused = talk.next().await;
@@ -126,9 +136,12 @@ fn through_the_gateway(cluster: &Cluster, compacted: i64) {
         &[],
         create.to_string().as_bytes(),
     );
-    let mut stream = opened.expect("an answer").expect("a stream");
+    let mut stream = opened.expect("the node responds").expect("a stream");
     let mut next = || -> serde_json::Value {
-        let line = stream.line().expect("a line").expect("the stream goes on");
+        let line = stream
+            .line()
+            .expect("a line")
+            .expect("the stream ended unexpectedly");
         serde_json::from_slice(&line).expect("JSON")
     };
     assert_eq!(next()["result"]["created"], json!(true));

@@ -1,11 +1,11 @@
-//! Watches of clients that would rather ask elsewhere than wait where nobody leads.
+//! Watches that require a leader, whose clients prefer failing over to waiting on a node without one.
 
 use futures::FutureExt as _;
 use tonic::{Code, Request};
 
 use super::*;
 
-/// A stream with one watch, which is there.
+/// Opens a stream with one watch and waits until the watch is created.
 async fn open(channel: Channel, wants_leader: bool) -> Streaming<WatchResponse> {
     let create = WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(prefix())),
@@ -18,8 +18,8 @@ async fn open(channel: Channel, wants_leader: bool) -> Streaming<WatchResponse> 
     }
     let answers = WatchClient::new(channel).watch(request).await;
     let mut answers = answers.expect("a stream").into_inner();
-    let created = answers.message().await.expect("an answer");
-    assert!(created.expect("the stream goes on").created);
+    let created = answers.message().await.expect("the stream failed");
+    assert!(created.expect("the stream ended unexpectedly").created);
     answers
 }
 
@@ -40,9 +40,14 @@ fn a_stream_that_requires_a_leader_ends_without_one() {
     cluster.kill(3);
     runtime.block_on(async {
         let ended = tokio::time::timeout(3 * PATIENCE, requires.message()).await;
-        let status = ended.expect("it ends").expect_err("nobody leads");
+        let status = ended
+            .expect("the stream ends")
+            .expect_err("the cluster has no leader");
         assert_eq!(status.code(), Code::Unavailable);
         assert_eq!(status.message(), "etcdserver: no leader");
-        assert!(waits.message().now_or_never().is_none(), "it goes on");
+        assert!(
+            waits.message().now_or_never().is_none(),
+            "a stream that requires no leader stays open"
+        );
     });
 }

@@ -1,4 +1,4 @@
-//! One chunk, until each of its lines is written or can't be.
+//! Sends one chunk until each of its lines is written or has failed permanently.
 
 use std::time::{Duration, Instant};
 
@@ -12,18 +12,18 @@ use crate::endpoints::{Ask, Endpoints, Error, Problem};
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The fate of a chunk.
+/// The result of sending a chunk.
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
-    /// Its keys, for whoever waits for one of them.
+    /// The chunk's keys, which later lines may be waiting for.
     pub(super) keys: Vec<String>,
-    /// Lines written.
+    /// The number of written lines.
     pub(super) written: u64,
-    /// Requests that were sent again.
+    /// The number of retried requests.
     pub(super) retries: u64,
-    /// Line and reason.
+    /// The number and the error of each failed line.
     pub(super) failed: Vec<(u64, String)>,
-    /// The reason not to go on.
+    /// The error that aborts the import, if any.
     pub(super) gave_up: Option<String>,
 }
 
@@ -34,13 +34,13 @@ pub(super) struct Sender {
     patience: Duration,
 }
 
-/// The effect of one request on its lines.
+/// The result of one request.
 enum Attempt {
-    /// One result a line, in order.
+    /// One result per line, in order.
     Answered(Vec<Result<(), Problem>>),
-    /// The request as a whole is refused for good.
+    /// The whole request was rejected with a non-retryable error.
     Refused(Problem),
-    /// Nothing is known; it may work later or elsewhere.
+    /// The outcome is unknown. A retry may succeed, later or at another endpoint.
     Later(String),
 }
 
@@ -52,7 +52,7 @@ impl Sender {
         }
     }
 
-    /// Sends until nothing is left to send.
+    /// Sends and retries the lines until all are resolved or the retry timeout expires.
     pub(super) async fn send(&self, lines: Vec<Line>) -> Outcome {
         let keys = lines.iter().map(|line| line.key.clone()).collect();
         let mut outcome = Outcome {
@@ -76,7 +76,7 @@ impl Sender {
                     outcome.failed.push((lines[0].number, problem.to_string()));
                     continue;
                 }
-                // One line spoils the request: find it by halves.
+                // One line fails the whole request, so bisect to find it.
                 Attempt::Refused(_) => {
                     let mut first = lines;
                     let second = first.split_off(first.len() / 2);
@@ -110,13 +110,13 @@ impl Sender {
         let body = format!("{{\"operations\":[{}]}}", operations.join(","));
         let ask = Ask::new(Method::POST, "/v1/batch".to_owned())
             .header(CONTENT_TYPE, "application/json")
-            .expect("a fixed header")
+            .expect("the header is valid")
             .body(body);
         let endpoint = self.endpoints.in_use();
         match self.endpoints.attempt(endpoint, &ask).await {
             Ok(body) => match results(&body, lines.len()) {
                 Some(results) => Attempt::Answered(results),
-                None => Attempt::Later("the answer isn't one to a batch".to_owned()),
+                None => Attempt::Later("the response is not a batch result".to_owned()),
             },
             Err(Error::Refused(problem)) if !problem.retryable => Attempt::Refused(problem),
             Err(error) => {
@@ -127,7 +127,7 @@ impl Sender {
     }
 }
 
-/// Counts what is decided; returns the lines that can be sent again, with the last reason.
+/// Records the final results, and returns the lines to retry with the last error.
 fn settle(
     lines: Vec<Line>,
     results: Vec<Result<(), Problem>>,
@@ -148,7 +148,7 @@ fn settle(
     (left, reason)
 }
 
-/// The results of a batch; none if there isn't one for each operation.
+/// Parses the results of a batch. Returns `None` unless there is one result per operation.
 fn results(body: &[u8], count: usize) -> Option<Vec<Result<(), Problem>>> {
     let mut answer: Value = serde_json::from_slice(body).ok()?;
     let Value::Array(results) = answer.get_mut("results")?.take() else {

@@ -1,4 +1,4 @@
-//! Import against a server that misbehaves on demand.
+//! Tests of the import against a fake server with injected errors.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -15,8 +15,8 @@ use tokio::net::TcpListener;
 use super::*;
 use crate::endpoints::{SignIn, TlsArgs};
 
-/// Answers batches from memory. Keys say how they want to be treated: `bad` is refused, `later` at
-/// first refused as retryable, `poison` refuses the request as a whole.
+/// A fake server that serves batches from memory. The key selects the behaviour: `bad` is rejected, `later` fails once
+/// with a retryable error, and `poison` fails the whole request.
 #[derive(Default)]
 struct Fake {
     stored: Mutex<BTreeMap<String, Value>>,
@@ -118,7 +118,7 @@ async fn the_later_line_wins() {
 }
 
 #[tokio::test]
-async fn import_sends_again_after_refusals_that_pass() {
+async fn import_retries_after_retryable_errors() {
     let fake = Arc::new(Fake::default());
     let url = fake.start().await;
     let text = lines((0..20).map(|n| {
@@ -128,7 +128,7 @@ async fn import_sends_again_after_refusals_that_pass() {
             format!("k{n}")
         }
     }));
-    // A closed port stands before the good endpoint, as a node that died.
+    // A closed port precedes the working endpoint, like a failed node.
     let closed = {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         format!("http://{}", listener.local_addr().unwrap())
@@ -140,7 +140,7 @@ async fn import_sends_again_after_refusals_that_pass() {
 }
 
 #[tokio::test]
-async fn bad_lines_fail_alone() {
+async fn bad_lines_do_not_fail_other_lines() {
     let fake = Arc::new(Fake::default());
     let url = fake.start().await;
     let keys = ["a", "bad", "b", "poison", "c", "d"].map(str::to_owned);
@@ -151,7 +151,7 @@ async fn bad_lines_fail_alone() {
 }
 
 #[tokio::test]
-async fn patience_ends() {
+async fn import_gives_up_after_the_retry_timeout() {
     let text = lines((0..40).map(|n| format!("k{n}")));
     let closed = vec!["http://127.0.0.1:1".to_owned()];
     let done = import(closed, &text, Duration::ZERO).await;

@@ -21,14 +21,14 @@ const OTHER_NAMES: [&str; 10] = [
 const OTHER_PREFIXES: [&str; 2] = ["ELECTION_", "LOCK_"];
 const SERVICE_PROTOCOLS: [&str; 3] = ["tcp", "udp", "sctp"];
 
-/// What a variable means to a node.
+/// The meaning of a variable for a node.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Meaning {
-    /// It names a section, and sets this `section.field`, which may not exist.
+    /// The variable names a section and sets this `section.field`, which may not exist.
     Field(String),
-    /// It belongs to the command line, to Kubernetes or to another program.
+    /// The variable belongs to the command line, to Kubernetes or to another program.
     Foreign,
-    /// It has the prefix, but nothing reads it. The text is a warning, which never contains the value.
+    /// The variable has the prefix but is unused. The text is a warning, which never contains the value.
     Ignored(String),
 }
 
@@ -75,7 +75,7 @@ fn is_service_link(name: &str, value: &str) -> bool {
     })
 }
 
-/// The variable that differs from `name` only by the missing section, or by a typing error.
+/// Returns the variable that differs from `name` only by a missing section or a typo.
 fn suggestion(name: &str, config: &Table) -> Option<String> {
     let fields = config.iter().flat_map(|(section, fields)| {
         let fields = fields.as_table().into_iter().flat_map(Table::keys);

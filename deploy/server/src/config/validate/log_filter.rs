@@ -1,4 +1,4 @@
-//! `log.filter`. The logging library takes any unknown word for the name of a module, and then logs nothing.
+//! Validation of `log.filter`. The logging library treats any unknown word as a module name, and then logs nothing.
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
@@ -21,7 +21,7 @@ const CRATES: [&str; 11] = [
 ];
 
 impl Log {
-    /// The filter without spaces around its directives, which the library would take for part of a name.
+    /// Returns the filter without spaces around its directives, which the library would treat as part of a name.
     pub(crate) fn normalized_filter(&self) -> String {
         let mut directives: Vec<String> = self.directives().map(str::to_owned).collect();
         // Existing configurations may name this crate's modules as `caucus::node`.
@@ -49,7 +49,7 @@ impl Log {
     pub(super) fn validate(&self) -> Result<(), String> {
         if let Err(error) = EnvFilter::try_new(self.normalized_filter()) {
             return Err(format!(
-                "log.filter: cannot read `{}`: {error}",
+                "log.filter: cannot parse `{}`: {error}",
                 self.filter
             ));
         }

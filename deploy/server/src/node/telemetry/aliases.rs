@@ -1,12 +1,12 @@
-//! Metrics under further names: those that etcd's dashboards and alerts ask for, and names of before.
+//! Metric aliases: the names that etcd's dashboards and alerts use, and legacy names.
 //!
-//! They are made from the text of the answer, so each number is counted once, whatever it is called.
+//! Aliases are derived from the rendered text, so each value is recorded only once.
 
 use std::fmt::Write as _;
 
 use caucus_frontend::metrics::{self as frontend, grpc_service};
 
-/// A family, and what else it is called.
+/// A metric family and its alias.
 pub(super) struct Alias {
     pub(super) family: &'static str,
     pub(super) name: &'static str,
@@ -69,7 +69,7 @@ fn plain(out: &mut String, name: &str, value: &str) {
     let _ = write!(out, "{name}=\"{value}\"");
 }
 
-/// Members have hexadecimal numbers in etcd.
+/// Rewrites the `node` label as etcd's `To` label, which has a hexadecimal member ID.
 fn to_member(out: &mut String, name: &str, value: &str) {
     match (name, value.parse::<u64>()) {
         ("node", Ok(node)) => _ = write!(out, "To=\"{node:x}\""),
@@ -88,7 +88,7 @@ fn of_grpc(out: &mut String, name: &str, value: &str) {
             plain(out, "grpc_method", value);
         }
         "code" => {
-            // Go writes these two in its own way.
+            // Go spells these two codes differently.
             let code = match value {
                 "Ok" => "OK",
                 "Cancelled" => "Canceled",
@@ -100,7 +100,7 @@ fn of_grpc(out: &mut String, name: &str, value: &str) {
     }
 }
 
-/// The families of `text` that have another name, under it. Label values must have neither commas nor quotes.
+/// Renders the aliases of the families in `text`. Label values must contain neither commas nor quotes.
 pub(super) fn of(text: &str) -> String {
     let mut out = String::new();
     let mut current: Option<&Alias> = None;
@@ -124,7 +124,8 @@ pub(super) fn of(text: &str) -> String {
     out
 }
 
-/// A name of before that doesn't end as those of counters do has no type: see [`caucus_metrics::Kind::under`].
+/// Returns the type of an alias. A legacy counter name without the `_total` suffix is untyped: see
+/// [`caucus_metrics::Kind::under`].
 pub(super) fn type_of<'a>(name: &str, kind: &'a str) -> &'a str {
     match kind {
         "counter" if !name.ends_with("_total") => "untyped",
@@ -158,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_are_named_as_grpc_does() {
+    fn etcd_calls_get_grpc_metric_names() {
         let text = "# HELP caucus_etcd_requests_total Calls\n\
                     # TYPE caucus_etcd_requests_total counter\n\
                     caucus_etcd_requests_total{call=\"Range\",code=\"Ok\"} 7\n\
@@ -177,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn histograms_keep_their_parts() {
+    fn histogram_aliases_keep_buckets_sum_and_count() {
         let text = "# TYPE caucus_raft_peer_round_trip_seconds histogram\n\
                     caucus_raft_peer_round_trip_seconds_bucket{node=\"26\",le=\"+Inf\"} 2\n\
                     caucus_raft_peer_round_trip_seconds_sum{node=\"26\"} 0.5\n\

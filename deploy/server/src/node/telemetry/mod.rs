@@ -1,9 +1,9 @@
-//! The metrics recorder, the gauges of the node itself, and what `/metrics` answers.
+//! The metrics recorder, the node's own gauges, and the response of `/metrics`.
 //!
 //! ```text
 //!   recorder ──▶ text ──┬──────────▶ caucus_*
-//!                       └─ aliases ─▶ etcd_*, grpc_*      the same numbers
-//!   looked up when asked (state) ──▶ caucus_node_*, process_*, etcd_server_*, etcd_mvcc_*
+//!                       └─ aliases ─▶ etcd_*, grpc_*      the same values
+//!   collected per scrape (state) ──▶ caucus_node_*, process_*, etcd_server_*, etcd_mvcc_*
 //! ```
 
 mod aliases;
@@ -26,69 +26,69 @@ use self::state::Page;
 pub(super) use self::state::Watched;
 use crate::config::{History, MemoryPlan};
 
-/// Each sample of a histogram takes memory until it is counted; so often that is done, whether or not anybody scrapes.
+/// The interval at which histogram samples are aggregated, even without scrapes. Each sample uses memory until then.
 const UPKEEP_EVERY: Duration = Duration::from_secs(5);
 
 caucus_metrics::table! {
-    /// Data files
+    /// Size of the data files
     DISK = describe_gauge "caucus_engine_disk_bytes" in Bytes;
-    /// Write-ahead log
+    /// Size of the write-ahead log
     WAL = describe_gauge "caucus_engine_wal_bytes" in Bytes;
-    /// Memory for recent writes
+    /// Memory used by memtables
     MEMTABLES = describe_gauge "caucus_engine_memtable_bytes" in Bytes;
-    /// Memory for cached blocks
+    /// Memory used by the block cache
     CACHE = describe_gauge "caucus_engine_block_cache_bytes" in Bytes;
     /// Configured or derived capacity of the block cache
     CACHE_CAPACITY = describe_gauge "caucus_engine_block_cache_capacity_bytes" in Bytes;
-    /// What compaction has still to rewrite
+    /// Estimated bytes that storage compaction has yet to rewrite
     PENDING = describe_gauge "caucus_engine_pending_compaction_bytes" in Bytes;
     /// Free space of the file system
     FREE = describe_gauge "caucus_engine_free_bytes" in Bytes;
-    /// 1 while writes wait until flushes and compactions have made room
+    /// 1 while writes are stalled until flushes and compactions catch up
     STOPPED_WRITES = describe_gauge "caucus_engine_stopped_writes" in Count;
-    /// Bytes a second that writes are slowed down to, 0 if they are not
+    /// Rate in bytes per second to which writes are throttled; 0 if they are not
     DELAYED_WRITES = describe_gauge "caucus_engine_delayed_write_bytes" in Bytes;
-    /// Time that the sync under way has taken so far
+    /// Elapsed time of the fsync in progress
     RUNNING_SYNC = describe_gauge "caucus_engine_running_sync_seconds" in Seconds;
-    /// As caucus_engine_syncs_total, its name of before
+    /// Legacy name of caucus_engine_syncs_total
     SYNCS = describe_gauge "caucus_engine_syncs" in Count;
-    /// As caucus_engine_sync_requests_total, its name of before
+    /// Legacy name of caucus_engine_sync_requests_total
     SYNC_REQUESTS = describe_gauge "caucus_engine_sync_requests" in Count;
-    /// Syncs of the device
+    /// Fsyncs of the storage device
     SYNCS_TOTAL = describe_counter "caucus_engine_syncs_total" in Count;
-    /// Requests for a sync: those that came together shared one
+    /// Sync requests; concurrent requests share one fsync
     SYNC_REQUESTS_TOTAL = describe_counter "caucus_engine_sync_requests_total" in Count;
-    /// Free space below which writes are refused; 0: none
+    /// Free space below which writes are rejected; 0 if there is no reserve
     RESERVE = describe_gauge "caucus_engine_reserve_bytes" in Bytes;
-    /// Memory for indexes and filters outside the cache
+    /// Memory used by indexes and filters outside the block cache
     TABLE_READERS = describe_gauge "caucus_engine_table_readers_bytes" in Bytes;
-    /// Files in the first level: many of them slow down reads, and in the end writes
+    /// Files in level 0; a high number slows down reads, and eventually writes
     LEVEL0_FILES = describe_gauge "caucus_engine_level0_files" in Count;
-    /// Snapshots that keep what was replaced since
+    /// Open engine snapshots, which pin overwritten data
     SNAPSHOTS = describe_gauge "caucus_engine_snapshots" in Count;
-    /// Errors met by flushes and compactions
+    /// Errors in background flushes and compactions
     BACKGROUND_ERRORS = describe_counter "caucus_engine_background_errors_total" in Count;
-    /// Always 1; the label says which release runs
+    /// Always 1; the label is the release version
     BUILD = describe_gauge "caucus_build_info" in Count by "version";
     /// Memory that the caches are sized for
     MEMORY = describe_gauge "caucus_node_memory_bytes" in Bytes;
     /// 1 if history.keep_seconds or history.keep_revisions is set
     RETENTION = describe_gauge "caucus_node_history_retention" in Count;
-    /// When the certificate that a port shows expires, in seconds of Unix time
+    /// Unix time at which the certificate of a port expires
     EXPIRES = describe_gauge "caucus_tls_certificate_expires_seconds" in Seconds by "port";
 }
 
-/// Seconds: from a tenth of a millisecond to ten seconds.
+/// The buckets of latency histograms, from 0.1 ms to 10 s.
 const SECONDS: [f64; 16] = [
     0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
     5.0, 10.0,
 ];
-/// Counts of things that share something.
+/// The buckets of count histograms, such as batch sizes.
 const COUNTS: [f64; 12] = [
     1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 4096.0,
 ];
 
-/// Who lets others in through TLS, for each of `PORTS`.
+/// The TLS acceptor of each port in `PORTS`.
 pub(super) type Doors = [Option<Arc<Acceptor>>; 2];
 const PORTS: [&str; 2] = ["client", "peer"];
 
@@ -96,12 +96,12 @@ const PORTS: [&str; 2] = ["client", "peer"];
 pub(super) struct Telemetry {
     recorder: PrometheusHandle,
     doors: Doors,
-    /// In seconds of Unix time.
+    /// The start time of the process, in seconds of Unix time.
     started_at: f64,
 }
 
 impl Telemetry {
-    /// The answer of `/metrics`; `watched`: once the node has opened its storage.
+    /// Returns the renderer of `/metrics`. `watched` is set once the node has opened its storage.
     pub(super) fn text(&self, watched: Option<Watched>) -> MetricsText {
         let (recorder, started_at) = (self.recorder.clone(), self.started_at);
         let doors = self.doors.clone();
@@ -123,7 +123,8 @@ impl Telemetry {
     }
 }
 
-/// Installs the recorder; before anything resolves a handle, and on a runtime that lives as long as the process.
+/// Installs the recorder. Call this before any metric handle is resolved, on a runtime that lives as long as the
+/// process.
 pub(super) fn install(unix_ms: u64, doors: Doors) -> Result<Telemetry, String> {
     let recorder = PrometheusBuilder::new()
         .set_buckets(&COUNTS)
@@ -131,7 +132,7 @@ pub(super) fn install(unix_ms: u64, doors: Doors) -> Result<Telemetry, String> {
             builder.set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), &SECONDS)
         })
         .and_then(PrometheusBuilder::install_recorder)
-        .map_err(|error| format!("the metrics recorder: {error}"))?;
+        .map_err(|error| format!("cannot install the metrics recorder: {error}"))?;
     describe_all();
     gauge!(BUILD, "version" => env!("CARGO_PKG_VERSION")).set(1.0);
     tokio::spawn(keep_up(recorder.clone()));
@@ -142,7 +143,7 @@ pub(super) fn install(unix_ms: u64, doors: Doors) -> Result<Telemetry, String> {
     })
 }
 
-/// Gives each metric of a node its unit and meaning, and returns them all.
+/// Registers the unit and description of every metric, and returns all metrics.
 fn describe_all() -> [&'static [Metric]; 11] {
     [
         caucus_frontend::metrics::describe(),
@@ -167,7 +168,7 @@ async fn keep_up(recorder: PrometheusHandle) {
     }
 }
 
-/// Sets the gauges that are fixed at the start.
+/// Sets the gauges that are fixed at startup.
 pub(super) fn record_settings(memory: &MemoryPlan, history: &History) {
     gauge!(MEMORY).set(memory.memory_bytes as f64);
     gauge!(CACHE_CAPACITY).set(memory.block_cache_bytes as f64);

@@ -1,4 +1,4 @@
-//! `docs/metrics.md`, made from the tables of metrics.
+//! Generates `docs/reference/metrics.md` from the metric tables.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -9,19 +9,15 @@ use caucus_metrics::Metric;
 use super::aliases::{ALIASES, type_of};
 use super::describe_all;
 
-/// This writes the page anew.
+/// The command that regenerates the page.
 const COMMAND: &str = "WRITE_PAGES=1 deploy/local/test --lib page_of_metrics";
 
-const HEAD: &str = "\
-# Metrics
+const HEAD: &str = "# Metrics\n\nEach node exposes these metrics at `/metrics` in the Prometheus text format. This page is \
+ generated from the code, and a test\nkeeps it current. [Monitoring](monitoring.md) describes the alerts \
+ and dashboards.\n\nA series appears when its first value is recorded. All values are per node and start \
+ at the node's last start.\n";
 
-What a node tells at `/metrics`, in Prometheus' text format. This page is made from the code: a test compares them.
-[Monitoring](monitoring.md) has the alerts and dashboards.
-
-A series is there from the first time that something is counted. Numbers are those of one node, since it was started.
-";
-
-/// The heading of each part, and how the names of its metrics begin.
+/// The heading of each section, and the name prefixes of its metrics.
 const PARTS: [(&str, &[&str]); 15] = [
     ("Health", &["caucus_cluster_"]),
     ("HTTP", &["caucus_http_"]),
@@ -46,43 +42,40 @@ const PARTS: [(&str, &[&str]); 15] = [
     ("etcd's names", &["etcd_", "grpc_"]),
 ];
 
-/// Whatever a label can be is known beforehand: clients can't make more of them.
+/// The description of each label. Label values are bounded, so clients cannot increase the cardinality.
 const LABELS: [(&str, &str); 20] = [
-    ("call", "a call of etcd's API, as `Range`"),
+    ("call", "the method of etcd's API, such as `Range`"),
     (
         "code",
-        "the status of an answer: a number over HTTP, a word over gRPC",
+        "the response status: a number for HTTP, a name for gRPC",
     ),
     ("direction", "`sent`, `received`"),
-    ("grpc_code", "as `code`, as Go writes it"),
-    ("grpc_method", "as `call`"),
+    ("grpc_code", "the same as `code`, in Go's spelling"),
+    ("grpc_method", "the same as `call`"),
     (
         "grpc_service",
-        "the service of a call, as `etcdserverpb.KV`",
+        "the gRPC service, such as `etcdserverpb.KV`",
     ),
     ("grpc_type", "`unary`"),
-    ("kind", "the [kind of a problem](operations.md#health)"),
+    ("kind", "the [kind of problem](operations.md#health)"),
     (
         "limit",
-        "what there would be too much of: `requests`, `watches`, `leases`, `keys`, `bytes`",
+        "the exceeded limit: `requests`, `watches`, `leases`, `keys`, `bytes`",
     ),
     ("method", "`GET`, `PUT`, `POST`, `DELETE`, `HEAD`, `other`"),
-    ("node", "the number of another node"),
-    (
-        "operation",
-        "a request of ZooKeeper's clients, as `getData`",
-    ),
+    ("node", "the ID of a peer node"),
+    ("operation", "the ZooKeeper operation, such as `getData`"),
     ("port", "`client`, `peer`"),
-    ("prefix", "one of the prefixes that have a quota"),
-    ("reason", "why something ended, or was tried again"),
-    ("result", "how it went: `done`, `failed`, …"),
+    ("prefix", "a prefix that has a quota"),
+    ("reason", "the cause of a termination or a retry"),
+    ("result", "the outcome: `done`, `failed`, …"),
     (
         "route",
-        "a place in the HTTP API, as `/v1/kv/{key}`; never a key",
+        "the route template of the HTTP API, such as `/v1/kv/{key}`; never a key",
     ),
     ("status", "`healthy`, `degraded`, `unavailable`"),
-    ("To", "as `node`, in hexadecimal"),
-    ("version", "the release"),
+    ("To", "the same as `node`, in hexadecimal"),
+    ("version", "the release version"),
 ];
 
 /// A row of the page.
@@ -122,7 +115,7 @@ fn rows() -> Vec<Row> {
             name: alias.name,
             kind: type_of(alias.name, row.kind),
             labels: labels.map(|(name, _)| name.to_owned()).collect(),
-            meaning: format!("As `{}`", alias.family),
+            meaning: format!("Alias of `{}`", alias.family),
             ..row
         });
     }
@@ -135,7 +128,7 @@ fn page() -> String {
     for (heading, starts) in PARTS {
         let _ = write!(
             page,
-            "\n## {heading}\n\n| name | type | unit | labels | |\n|---|---|---|---|---|\n"
+            "\n## {heading}\n\n| name | type | unit | labels | description |\n|---|---|---|---|---|\n"
         );
         let is_here = |row: &&Row| starts.iter().any(|start| row.name.starts_with(start));
         for row in rows.iter().filter(is_here) {
@@ -160,7 +153,7 @@ fn page() -> String {
             );
         }
     }
-    page.push_str("\n## Labels\n\n| label | is |\n|---|---|\n");
+    page.push_str("\n## Labels\n\n| label | value |\n|---|---|\n");
     for (label, meaning) in LABELS {
         let _ = writeln!(page, "| `{label}` | {meaning} |");
     }
@@ -168,11 +161,11 @@ fn page() -> String {
 }
 
 #[test]
-fn the_page_of_metrics_is_as_the_code() {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/metrics.md");
+fn the_page_of_metrics_matches_the_code() {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/metrics.md");
     let page = page();
     if std::env::var_os("WRITE_PAGES").is_some() {
-        std::fs::write(&file, &page).expect("it can be written");
+        std::fs::write(&file, &page).expect("failed to write the page");
     }
     let found = std::fs::read_to_string(&file).unwrap_or_default();
     let differs = page
@@ -181,15 +174,15 @@ fn the_page_of_metrics_is_as_the_code() {
         .find(|(new, old)| new != old);
     assert!(
         page == found,
-        "docs/metrics.md isn't as the code, at {differs:?}; write it anew: {COMMAND}"
+        "docs/reference/metrics.md differs from the code at {differs:?}; regenerate it: {COMMAND}"
     );
 }
 
 #[test]
-fn each_metric_has_its_part_and_each_label_a_meaning() {
+fn each_metric_has_a_section_and_each_label_a_description() {
     let rows = rows();
     let names: BTreeSet<&str> = rows.iter().map(|row| row.name).collect();
-    assert_eq!(names.len(), rows.len(), "a name stands for two metrics");
+    assert_eq!(names.len(), rows.len(), "two metrics have the same name");
     for row in &rows {
         let starts = PARTS.iter().flat_map(|(_, starts)| *starts);
         let parts = starts.filter(|start| row.name.starts_with(**start));

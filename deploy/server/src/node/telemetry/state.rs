@@ -1,4 +1,4 @@
-//! Numbers that are looked up when somebody asks: of this process, and of the node under etcd's names.
+//! Metrics that are collected on each scrape: those of the process, and those of the node under etcd's names.
 
 use std::fmt::{Display, Write as _};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::node::facts::database;
 
-/// The parts of a node that tell of themselves once it has opened its storage.
+/// The components of a node that provide metrics once its storage is open.
 #[derive(Clone)]
 pub(in crate::node) struct Watched {
     pub(in crate::node) host: Arc<Host>,
@@ -22,65 +22,65 @@ pub(in crate::node) struct Watched {
 }
 
 caucus_metrics::table! {
-    /// Estimate of the data files' bytes that hold current keys and values
+    /// Estimated size of the current keys and values in the data files
     LIVE = describe_gauge "caucus_engine_live_bytes" in Bytes;
-    /// Estimate of the data files' bytes that hold replaced and deleted values, and their index by revision
+    /// Estimated size of the overwritten and deleted values in the data files, with their revision index
     HISTORY = describe_gauge "caucus_engine_history_bytes" in Bytes;
-    /// Clock of the machine, in seconds of Unix time
+    /// Wall clock of the machine, in seconds of Unix time
     CLOCK = describe_gauge "caucus_node_time_seconds" in Seconds;
-    /// CPU time on all cores
+    /// Total CPU time on all cores
     CPU = describe_counter "process_cpu_seconds_total" in Seconds;
-    /// Start of the process, in seconds of Unix time
+    /// Start time of the process, in seconds of Unix time
     STARTED = describe_gauge "process_start_time_seconds" in Seconds;
-    /// Memory in use
+    /// Resident memory
     RESIDENT = describe_gauge "process_resident_memory_bytes" in Bytes;
-    /// Addresses in use
+    /// Virtual memory
     VIRTUAL = describe_gauge "process_virtual_memory_bytes" in Bytes;
-    /// Open files and connections
+    /// Open file descriptors, including connections
     OPEN_FILES = describe_gauge "process_open_fds" in Count;
-    /// Files that may be open
+    /// Maximum number of open file descriptors
     MAX_FILES = describe_gauge "process_max_fds" in Count;
-    /// Whether each group that has a replica here has a leader that a quorum follows
+    /// Whether every group with a replica on this node has a leader with a quorum
     HAS_LEADER = describe_gauge "etcd_server_has_leader" in Count;
-    /// Whether this node leads the placement group
+    /// Whether this node is the leader of the placement group
     IS_LEADER = describe_gauge "etcd_server_is_leader" in Count;
-    /// Leaders that have come, of the group here that has seen most
+    /// Leader changes of the local group that has had the most
     LEADER_CHANGES = describe_counter "etcd_server_leader_changes_seen_total" in Count;
-    /// Entries committed in the groups that have a replica here; it falls when a replica leaves
+    /// Entries committed in the groups with a replica on this node; decreases when a replica is removed
     COMMITTED = describe_gauge "etcd_server_proposals_committed_total" in Count;
-    /// Entries applied by the replicas here; it falls when a replica leaves
+    /// Entries applied by the replicas on this node; decreases when a replica is removed
     APPLIED = describe_gauge "etcd_server_proposals_applied_total" in Count;
-    /// Entries that wait to be committed in the groups led here
+    /// Uncommitted entries in the groups that this node leads
     PENDING = describe_gauge "etcd_server_proposals_pending" in Count;
-    /// Proposals refused or lost here
+    /// Proposals rejected or lost on this node
     FAILED = describe_counter "etcd_server_proposals_failed_total" in Count;
-    /// Data files and write-ahead log
+    /// Size of the data files and the write-ahead log
     SIZE = describe_gauge "etcd_mvcc_db_total_size_in_bytes" in Bytes;
-    /// Data files
+    /// Size of the data files
     SIZE_IN_USE = describe_gauge "etcd_mvcc_db_total_size_in_use_in_bytes" in Bytes;
-    /// Size from which on writes are refused, as the disk is now
+    /// Database size at which writes are rejected, given the current free disk space
     QUOTA = describe_gauge "etcd_server_quota_backend_bytes" in Bytes;
 }
 
-/// Text in Prometheus's format.
+/// A page in the Prometheus text format.
 #[derive(Default)]
 pub(super) struct Page(pub(super) String);
 
 impl Page {
-    /// Adds a metric of the table above.
+    /// Appends a metric from the table above.
     fn add(&mut self, name: &str, value: impl Display) {
         let Some(metric) = METRICS.iter().find(|metric| metric.name == name) else {
             return;
         };
         let (kind, meaning) = (metric.kind.under(name), metric.meaning);
-        // Writing to memory doesn't fail.
+        // Writing to a string cannot fail.
         let _ = writeln!(
             self.0,
             "# HELP {name} {meaning}\n# TYPE {name} {kind}\n{name} {value}"
         );
     }
 
-    /// The process, as Prometheus's own libraries tell it. What the system doesn't say is left out.
+    /// Appends the standard Prometheus process metrics. Values that the system does not provide are omitted.
     pub(super) fn process(&mut self, started_at: f64) {
         self.add(CLOCK, unix_ms() as f64 / 1000.0);
         let cpu = clock_gettime(ClockId::ProcessCPUTime);
@@ -93,7 +93,7 @@ impl Page {
             }
         }
         if let Ok(files) = std::fs::read_dir("/proc/self/fd") {
-            // One of them is this directory.
+            // One descriptor is the open directory itself.
             self.add(OPEN_FILES, files.count().saturating_sub(1));
         }
         if let Some(files) = getrlimit(Resource::Nofile).current {
@@ -101,7 +101,7 @@ impl Page {
         }
     }
 
-    /// The node as etcd would tell it. `counted`: what the recorder says.
+    /// Appends the node's metrics under etcd's names. `counted` is the recorder's rendered output.
     pub(super) fn node(&mut self, watched: &Watched, counted: &str) {
         let groups = watched.host.groups();
         if !groups.is_empty() {
@@ -148,7 +148,7 @@ impl Page {
                 .iter()
                 .sum()
         };
-        // Current and past values share their files, so the states' own counts divide them.
+        // Current and historical values share their files, so the state machines' own counts apportion them.
         let values = bytes(state_kind::VALUE) + engine.stats().blob_bytes;
         let live = storages().filter_map(|storage| live_value_bytes(engine, storage).ok());
         let live_values = live.sum::<u64>().min(values);
@@ -161,7 +161,7 @@ impl Page {
         let database = database(stats);
         self.add(SIZE, database.bytes);
         self.add(SIZE_IN_USE, database.data_bytes);
-        // Without a reserve writes are refused by nobody but the disk.
+        // Without a reserve, only a full disk rejects writes, so there is no quota.
         if stats.reserve_bytes > 0 {
             let room = stats.free_bytes.saturating_sub(stats.reserve_bytes);
             self.add(QUOTA, database.bytes + room);
@@ -169,7 +169,7 @@ impl Page {
     }
 }
 
-/// All results of `caucus_raft_proposals_total` but the good one.
+/// Sums `caucus_raft_proposals_total` over all results except `applied`.
 fn failed_proposals(counted: &str) -> u64 {
     let results = counted.lines().filter_map(|line| {
         let result = line.strip_prefix("caucus_raft_proposals_total{result=\"")?;
@@ -179,7 +179,7 @@ fn failed_proposals(counted: &str) -> u64 {
     results.sum()
 }
 
-/// A field of `/proc/self/status`, in KiB.
+/// Returns a field of `/proc/self/status`, in KiB.
 fn kib_of(status: &str, field: &str) -> Option<u64> {
     let rest = status.lines().find_map(|line| line.strip_prefix(field))?;
     rest.trim().strip_suffix("kB")?.trim().parse().ok()
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn proposals_that_were_not_applied_have_failed() {
+    fn unapplied_proposals_count_as_failed() {
         let counted = "# TYPE caucus_raft_proposals_total counter\n\
                        caucus_raft_proposals_total{result=\"applied\"} 90\n\
                        caucus_raft_proposals_total{result=\"refused\"} 2\n\
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn the_process_tells_of_itself() {
+    fn process_metrics_are_exported() {
         let mut page = Page::default();
         page.process(1.5);
         for name in [

@@ -1,12 +1,10 @@
-//! The bytes of a cluster map: protobuf messages, derived by hand.
+//! The wire format of the cluster map: protobuf messages defined directly in Rust.
 //!
-//! **Tags are for ever.** A retired tag is listed as reserved and never used
-//! again; new fields take new tags. Unknown fields are skipped by readers, so an
-//! older process can follow a newer map as long as the meaning of the known fields
-//! stands. The ring isn't sent: the number of its vnodes and the version of the
-//! seed determine it.
+//! **Tags must never change.** A retired tag is listed as reserved and never reused; new fields take new tags. Readers
+//! skip unknown fields, so an older process can read a newer map as long as the known fields keep their meaning. The
+//! ring is not sent, because the number of vnodes and the seed version determine it.
 //!
-//! The messages are public because the catalog's own encoding embeds them.
+//! The messages are public because the catalog's encoding embeds them.
 
 mod under_way;
 
@@ -27,7 +25,7 @@ pub struct Map {
     /// See [`MapContent::epoch`].
     #[prost(uint64, tag = "1")]
     pub epoch: u64,
-    /// 16 bytes.
+    /// The cluster id, 16 bytes.
     #[prost(bytes = "vec", tag = "2")]
     pub cluster_id: Vec<u8>,
     /// [`hash::SEED_VERSION`] of the writer.
@@ -48,20 +46,20 @@ pub struct Map {
     /// The placement group.
     #[prost(message, optional, tag = "8")]
     pub placement: Option<Group>,
-    /// The owner of each vnode, by its number.
+    /// The owner of each vnode, indexed by vnode.
     #[prost(uint32, repeated, packed = "true", tag = "9")]
     pub owners: Vec<u32>,
-    /// Moves of vnodes under way.
+    /// The vnode moves in progress.
     #[prost(message, repeated, tag = "10")]
     pub moves: Vec<Move>,
     /// See [`crate::UnderWay::rules`]; `None` if no rules were ever changed.
     #[prost(message, optional, tag = "11")]
     pub next_rules: Option<NextRules>,
     // Reserved: 12 compaction revision.
-    /// See [`crate::UnderWay::level`]; 0 for the first.
+    /// See [`crate::UnderWay::level`]. Level 1 is encoded as 0.
     #[prost(uint32, tag = "13")]
     pub level: u32,
-    /// Changes of replicas under way.
+    /// The membership changes in progress.
     #[prost(message, repeated, tag = "14")]
     pub changes: Vec<Change>,
     /// Nodes that are being drained.
@@ -82,35 +80,35 @@ pub struct Map {
     /// See [`crate::UnderWay::next_group`].
     #[prost(uint32, tag = "20")]
     pub next_group: u32,
-    /// See [`crate::UnderWay::planned`]; without numbers.
+    /// See [`crate::UnderWay::planned`]. These moves have no number yet.
     #[prost(message, repeated, tag = "21")]
     pub planned: Vec<Move>,
 }
 
-/// A node that is to get what another one has.
+/// The replacement for a draining node.
 #[derive(Clone, PartialEq, Message)]
 pub struct Heir {
-    /// The one that leaves.
+    /// The draining node.
     #[prost(uint32, tag = "1")]
     pub of: u32,
-    /// The other one.
+    /// The node that receives its replicas.
     #[prost(uint32, tag = "2")]
     pub heir: u32,
 }
 
-/// A move of vnodes.
+/// A vnode move.
 #[derive(Clone, PartialEq, Message)]
 pub struct Move {
-    /// Its number.
+    /// The move number.
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    /// The group that had them.
+    /// The source group.
     #[prost(uint32, tag = "2")]
     pub from: u32,
-    /// The group that gets them.
+    /// The destination group.
     #[prost(uint32, tag = "3")]
     pub to: u32,
-    /// Packed.
+    /// The vnodes, as a packed set.
     #[prost(bytes = "vec", tag = "4")]
     pub vnodes: Vec<u8>,
     /// See [`crate::VnodeMove::is_flipped`].
@@ -118,7 +116,7 @@ pub struct Move {
     pub is_flipped: bool,
 }
 
-/// A change of a group's replicas.
+/// A membership change of a group.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct Change {
     /// The group.
@@ -127,10 +125,10 @@ pub struct Change {
     /// See [`crate::ReplicaChange::number`].
     #[prost(uint64, tag = "2")]
     pub number: u64,
-    /// A replica; 0: none.
+    /// The joining replica, or 0 for none.
     #[prost(uint64, tag = "3")]
     pub joins: u64,
-    /// A replica; 0: none.
+    /// The leaving replica, or 0 for none.
     #[prost(uint64, tag = "4")]
     pub leaves: u64,
 }
@@ -146,16 +144,16 @@ pub struct Rules {
     pub entries: Vec<RuleEntry>,
 }
 
-/// Routing rules that come, or don't.
+/// The state of routing rule changes.
 #[derive(Clone, PartialEq, Message)]
 pub struct NextRules {
-    /// See [`crate::RulesChange::rules`]; `None`: nothing is being changed, and 2 to 4 aren't there.
+    /// See [`crate::RulesChange::rules`]. `None` if no change is in progress; fields 2 to 4 are then absent.
     #[prost(message, optional, tag = "1")]
     pub rules: Option<Rules>,
-    /// Packed.
+    /// The affected vnodes, as a packed set.
     #[prost(bytes = "vec", tag = "2")]
     pub vnodes: Vec<u8>,
-    /// Groups.
+    /// The groups that have completed the current check.
     #[prost(uint32, repeated, packed = "true", tag = "3")]
     pub done: Vec<u32>,
     /// See [`crate::RulesChange::since`].
@@ -181,7 +179,7 @@ pub struct RuleEntry {
     /// 1 segments, 2 directory, 3 whole key, 4 tag.
     #[prost(uint32, tag = "2")]
     pub kind: u32,
-    /// Their number, for kind 1.
+    /// The number of segments, for kind 1.
     #[prost(uint32, tag = "3")]
     pub segments: u32,
 }
@@ -189,7 +187,7 @@ pub struct RuleEntry {
 /// A node.
 #[derive(Clone, PartialEq, Message)]
 pub struct Node {
-    /// Its id.
+    /// The node id.
     #[prost(uint32, tag = "1")]
     pub id: u32,
     /// `host:port` for nodes.
@@ -198,25 +196,25 @@ pub struct Node {
     /// `host:port` for clients.
     #[prost(string, tag = "3")]
     pub client_address: String,
-    /// Its zone, may be empty.
+    /// The zone, which may be empty.
     #[prost(string, tag = "4")]
     pub zone: String,
-    /// Bits: 1 router, 2 shard, 4 placement. Others are skipped by readers.
+    /// A bit set: 1 router, 2 shard, 4 placement. Readers ignore other bits.
     #[prost(uint32, tag = "5")]
     pub roles: u32,
-    // Reserved: 6 version of the software, 8 weight.
+    // Reserved: 6 software version, 8 weight.
 }
 
 /// A group.
 #[derive(Clone, PartialEq, Message)]
 pub struct Group {
-    /// Its id.
+    /// The group id.
     #[prost(uint32, tag = "1")]
     pub id: u32,
     /// 1 bootstrapping, 2 active. Reserved: 3 retired.
     #[prost(uint32, tag = "2")]
     pub state: u32,
-    /// Its members, preferred leader first.
+    /// The members, preferred leader first.
     #[prost(message, repeated, tag = "3")]
     pub replicas: Vec<Replica>,
 }
@@ -224,10 +222,10 @@ pub struct Group {
 /// A member of a group.
 #[derive(Clone, PartialEq, Message)]
 pub struct Replica {
-    /// Its id.
+    /// The replica id.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// Its node.
+    /// The node that hosts the replica.
     #[prost(uint32, tag = "2")]
     pub node: u32,
     /// 1 voter, 2 learner.
@@ -235,10 +233,10 @@ pub struct Replica {
     pub role: u32,
 }
 
-/// Bytes that aren't a cluster map, or not one for this process.
+/// The bytes are not a cluster map that this process can use.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum DecodeError {
-    /// They aren't protobuf.
+    /// The bytes are not valid protobuf.
     #[error("not a protobuf message: {0}")]
     Protobuf(#[from] prost::DecodeError),
     /// A field is missing or has a value that this process doesn't know.
@@ -250,18 +248,18 @@ pub enum DecodeError {
         value: u64,
     },
     /// The writer hashes differently.
-    #[error("the ring was made with hash seed {0}, this process has seed {seed}", seed = hash::SEED_VERSION)]
+    #[error("the ring uses hash seed {0}, but this process uses seed {seed}", seed = hash::SEED_VERSION)]
     SeedVersion(u32),
     /// The routing rules aren't valid.
     #[error(transparent)]
     Rules(#[from] RulesError),
-    /// The parts don't fit together.
+    /// The map violates an invariant.
     #[error(transparent)]
     Map(#[from] MapError),
 }
 
 impl ClusterMap {
-    /// Its bytes.
+    /// Encodes the map.
     pub fn encode(&self) -> Vec<u8> {
         let content = self.content();
         let map = Map {
@@ -289,7 +287,7 @@ impl ClusterMap {
         map.encode_to_vec()
     }
 
-    /// Reads a map.
+    /// Decodes a map.
     pub fn decode(bytes: &[u8]) -> Result<ClusterMap, DecodeError> {
         Ok(ClusterMap::new(content(bytes)?)?)
     }
@@ -327,7 +325,7 @@ fn content(bytes: &[u8]) -> Result<MapContent, DecodeError> {
     })
 }
 
-/// A cluster id from its 16 bytes.
+/// Decodes a cluster id from its 16 bytes.
 pub fn cluster_id(bytes: &[u8]) -> Result<ClusterId, DecodeError> {
     let id = bytes
         .try_into()
@@ -420,12 +418,12 @@ impl From<Node> for crate::Node {
     }
 }
 
-/// The bits of [`Node::roles`].
+/// Encodes roles as the bits of [`Node::roles`].
 pub fn role_bits(roles: crate::Roles) -> u32 {
     u32::from(roles.router) | u32::from(roles.shard) << 1 | u32::from(roles.placement) << 2
 }
 
-/// The roles behind the bits of [`Node::roles`].
+/// Decodes the bits of [`Node::roles`].
 pub fn roles(bits: u32) -> crate::Roles {
     crate::Roles {
         router: bits & 1 != 0,

@@ -1,4 +1,4 @@
-//! What a cluster is changing, for the map and for the catalog.
+//! The encoding of changes in progress, shared by the map and the catalog.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::{
     UnderWay, VnodeMove, VnodeSet,
 };
 
-/// The parts of an [`UnderWay`] as they are written: as nothing, if nothing is.
+/// Encodes the format level of an [`UnderWay`]. As with its other fields, the default value takes no bytes.
 pub fn level_number(under_way: &UnderWay) -> u32 {
     match under_way.level {
         1 => 0,
@@ -16,7 +16,7 @@ pub fn level_number(under_way: &UnderWay) -> u32 {
     }
 }
 
-/// See [`level_number`].
+/// Encodes the membership changes.
 pub fn changes(under_way: &UnderWay) -> Vec<Change> {
     let changes = under_way.replicas.iter();
     let number = |replica: Option<ReplicaId>| replica.map_or(0, |replica| replica.0);
@@ -30,12 +30,12 @@ pub fn changes(under_way: &UnderWay) -> Vec<Change> {
         .collect()
 }
 
-/// See [`level_number`].
+/// Encodes the draining nodes.
 pub fn draining(under_way: &UnderWay) -> Vec<u32> {
     under_way.draining.iter().map(|node| node.0).collect()
 }
 
-/// See [`level_number`].
+/// Encodes the replacements of draining nodes.
 pub fn heirs(under_way: &UnderWay) -> Vec<Heir> {
     let heirs = under_way.heirs.iter();
     let heirs = heirs.map(|(of, heir)| Heir {
@@ -45,14 +45,14 @@ pub fn heirs(under_way: &UnderWay) -> Vec<Heir> {
     heirs.collect()
 }
 
-/// What [`heirs`] has written.
+/// Decodes the output of [`heirs`].
 pub fn known_heirs(heirs: Vec<Heir>) -> BTreeMap<NodeId, NodeId> {
     let heirs = heirs.into_iter();
     let heirs = heirs.map(|told| (NodeId(told.of), NodeId(told.heir)));
     heirs.collect()
 }
 
-/// See [`level_number`].
+/// Encodes the vnode moves in progress.
 pub fn moves(under_way: &UnderWay) -> Vec<Move> {
     let moves = under_way.moves.iter();
     moves
@@ -66,12 +66,12 @@ pub fn moves(under_way: &UnderWay) -> Vec<Move> {
         .collect()
 }
 
-/// See [`level_number`].
+/// Encodes the groups that are being emptied.
 pub fn emptying(under_way: &UnderWay) -> Vec<u32> {
     under_way.emptying.iter().map(|group| group.0).collect()
 }
 
-/// What [`moves`] has written.
+/// Decodes the output of [`moves`].
 pub fn known_moves(moves: Vec<Move>) -> Result<BTreeMap<u64, VnodeMove>, DecodeError> {
     let known = moves.into_iter().map(|told| {
         let (number, is_flipped) = (told.number, told.is_flipped);
@@ -87,7 +87,7 @@ pub fn known_moves(moves: Vec<Move>) -> Result<BTreeMap<u64, VnodeMove>, DecodeE
     known.collect()
 }
 
-/// See [`level_number`].
+/// Encodes the state of routing rule changes, or returns `None` for the default state.
 pub fn next_rules(under_way: &UnderWay) -> Option<NextRules> {
     let known = &under_way.rules;
     if *known == crate::NextRules::default() {
@@ -108,7 +108,7 @@ pub fn next_rules(under_way: &UnderWay) -> Option<NextRules> {
     })
 }
 
-/// What [`next_rules`] has written.
+/// Decodes the output of [`next_rules`].
 pub fn known_next_rules(told: Option<NextRules>) -> Result<crate::NextRules, DecodeError> {
     let told = told.unwrap_or_default();
     let vnodes = VnodeSet::from_packed(&told.vnodes);
@@ -128,12 +128,12 @@ pub fn known_next_rules(told: Option<NextRules>) -> Result<crate::NextRules, Dec
     })
 }
 
-/// The bytes of moves that have no number yet.
+/// Encodes planned moves, which have no number yet.
 pub fn planned(moves: &[PlannedMove]) -> Vec<Move> {
     moves.iter().map(Move::from).collect()
 }
 
-/// What [`planned`] has written.
+/// Decodes the output of [`planned`].
 pub fn known_planned(moves: Vec<Move>) -> Result<Vec<PlannedMove>, DecodeError> {
     moves.into_iter().map(TryInto::try_into).collect()
 }
@@ -162,7 +162,7 @@ impl TryFrom<Move> for PlannedMove {
     }
 }
 
-/// What [`level_number`] and the others have written.
+/// Decodes the output of [`level_number`], `changes` and `draining`.
 pub fn under_way(level: u32, changes: Vec<Change>, draining: Vec<u32>) -> UnderWay {
     let replica = |id: u64| Some(ReplicaId(id)).filter(|id| id.0 != 0);
     let change = |change: Change| {

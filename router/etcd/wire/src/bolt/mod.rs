@@ -1,8 +1,8 @@
-//! Databases of bbolt, in which etcd keeps its keys: written from front to back, and read.
+//! Reads and sequentially writes bbolt databases, etcd's storage format.
 //!
 //! ```text
-//!  page 0, 1: meta ─▶ root: the buckets' names ─▶ branches ─▶ leaves: keys and values, in order
-//!  page 2: pages that are free
+//!  page 0, 1: meta ─▶ root: the bucket names ─▶ branches ─▶ leaves: keys and values, in order
+//!  page 2: the freelist
 //! ```
 //!
 //! Numbers are little-endian, as on all machines that etcd supports.
@@ -13,28 +13,28 @@ mod write;
 pub use read::{Broken, Database, Pairs};
 pub use write::{Entries, Plan};
 
-/// A page of a database that is written here; those of others may be larger.
+/// The page size of databases written by this module. Other databases may have larger pages.
 const PAGE_BYTES: usize = 4096;
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
-/// Before the elements of a page, and of each of these.
+/// The size of a page header, and of each element header.
 const HEADER_BYTES: usize = 16;
-/// The part of a meta page that its checksum is of.
+/// The number of bytes of a meta page that its checksum covers.
 const META_BYTES: usize = 56;
 const BRANCH: u16 = 0x01;
 const LEAF: u16 = 0x02;
 const META: u16 = 0x04;
 const FREE: u16 = 0x10;
-/// The value of an element of a leaf is a bucket.
+/// The flag of a leaf element whose value is a bucket.
 const IS_BUCKET: u32 = 0x01;
 
-/// What etcd keeps of a lease, in its bucket `lease`.
+/// A lease as etcd stores it in the `lease` bucket.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct LeaseRecord {
-    /// Its id.
+    /// The lease id.
     #[prost(int64, tag = "1")]
     pub id: i64,
-    /// Its life without a sign of life, in seconds.
+    /// The TTL, in seconds.
     #[prost(int64, tag = "2")]
     pub ttl: i64,
 }
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn written_database_round_trips() {
         for (count, value) in [(0, 0), (1, 10), (1000, 0), (5000, 100), (300, 20_000)] {
             let (large, small) = (entries(count, value), entries(3, 10));
             let none = Vec::new();
@@ -69,7 +69,7 @@ mod tests {
             assert_eq!(file.metadata().unwrap().len(), plan.bytes());
             let database = Database::open(file).unwrap();
             for (name, wanted) in [("large", &large), ("none", &none), ("small", &small)] {
-                let found = database.bucket(name).unwrap().expect("it is there");
+                let found = database.bucket(name).unwrap().expect("the bucket exists");
                 let found: Vec<_> = found.collect::<Result<_, _>>().unwrap();
                 assert!(found == *wanted, "{name} of {count}");
             }
@@ -77,9 +77,9 @@ mod tests {
         }
     }
 
-    /// Whatever a file has, reading it ends.
+    /// Reading terminates on any file content.
     #[test]
-    fn damaged_databases_are_read_to_an_end() {
+    fn reading_a_corrupt_database_terminates() {
         use std::os::unix::fs::FileExt as _;
 
         let entries = entries(3000, 30);
@@ -91,7 +91,7 @@ mod tests {
             state = state
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1);
-            // Mostly in what pages say of themselves.
+            // Corrupt mostly page headers and element headers.
             let page = (state >> 33) % (plan.bytes() / PAGE_BYTES as u64);
             let at = page * PAGE_BYTES as u64 + (state >> 20) % 64;
             let mut before = [0];
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_database_is_refused() {
+    fn non_database_file_is_rejected() {
         use std::io::Write as _;
 
         for bytes in [&b""[..], b"text", &[0; 10_000]] {

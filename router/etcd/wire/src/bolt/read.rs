@@ -1,4 +1,4 @@
-//! Reading a database.
+//! Reads a bbolt database.
 
 use std::fs::File;
 use std::io;
@@ -6,20 +6,20 @@ use std::os::unix::fs::FileExt as _;
 
 use super::{BRANCH, HEADER_BYTES, IS_BUCKET, LEAF, MAGIC, META_BYTES, VERSION, checksum};
 
-/// Pages of one node: the largest value of etcd by far.
+/// The maximum size of one B+tree node, far above etcd's largest value.
 const NODE_BYTES_MAX: u64 = 1 << 30;
 
-/// It isn't a database of bbolt, or not any more.
+/// The file is unreadable, corrupt or not a bbolt database.
 #[derive(Debug, thiserror::Error)]
 pub enum Broken {
-    /// It can't be read.
+    /// Reading the file failed.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// Neither meta page is one.
-    #[error("it is no database of bbolt, or its beginning is damaged")]
+    /// Neither meta page is valid.
+    #[error("not a bbolt database, or its meta pages are corrupt")]
     NoDatabase,
-    /// A page points to where none can be.
-    #[error("it is damaged: page {0} isn't what it should be")]
+    /// A page is malformed or out of bounds.
+    #[error("corrupt database: page {0} is invalid")]
     Page(u64),
 }
 
@@ -43,15 +43,15 @@ fn long(bytes: &[u8], at: usize) -> Option<u64> {
 }
 
 impl Database {
-    /// Finds the newer of the two states that it has.
+    /// Opens the database at the newer of its two meta pages.
     ///
     /// # Errors
     ///
-    /// [`Broken`].
+    /// [`Broken`] if the file is unreadable or has no valid meta page.
     pub fn open(file: File) -> Result<Database, Broken> {
         let length = file.metadata()?.len();
         let mut newest: Option<(u64, Database)> = None;
-        // The second one lies a page behind the first, whatever a page is.
+        // The second meta page follows the first, so try each possible page size.
         for at in [
             0,
             1 << 10,
@@ -94,11 +94,11 @@ impl Database {
             .ok_or(Broken::NoDatabase)
     }
 
-    /// The entries of a bucket, in the order of their keys; `None`: there is no such bucket.
+    /// Returns a bucket's entries in key order, or `None` if the bucket does not exist.
     ///
     /// # Errors
     ///
-    /// [`Broken`].
+    /// [`Broken`] if the file is unreadable or corrupt.
     pub fn bucket(&self, name: &str) -> Result<Option<Pairs<'_>>, Broken> {
         let mut buckets = Pairs::new(self, self.node(self.root)?);
         while let Some((is_bucket, key, value)) = buckets.next_element()? {
@@ -106,7 +106,7 @@ impl Database {
                 continue;
             }
             let node = match long(&value, 0).ok_or(Broken::Page(self.root))? {
-                // A small one lies in its name's value.
+                // A small bucket is stored inline, in its parent's value.
                 0 => Node {
                     page: self.root,
                     bytes: value.get(16..).unwrap_or_default().to_vec(),
@@ -142,7 +142,7 @@ struct Node {
     bytes: Vec<u8>,
 }
 
-/// Elements of a page that are branches or entries.
+/// An element of a branch page or a leaf page.
 enum Element {
     Branch(u64),
     Entry(bool, Vec<u8>, Vec<u8>),
@@ -173,16 +173,16 @@ impl Node {
     }
 }
 
-/// A key, its value, and whether that is a bucket.
+/// Whether the value is a bucket, the key, and the value.
 type Entry = (bool, Vec<u8>, Vec<u8>);
 
-/// What is left of a bucket's entries.
+/// An iterator over a bucket's entries.
 #[derive(Debug)]
 pub struct Pairs<'a> {
     database: &'a Database,
-    /// From the root down: nodes, and the next element of each.
+    /// The nodes from the root down, each with the index of its next element.
     path: Vec<(Node, usize)>,
-    /// In a tree each page is met once: more would be a circle.
+    /// The remaining page budget. A tree visits each page once, so exceeding the budget means a cycle.
     pages_left: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Writing a database: first where everything goes, then all of it in order.
+//! Writes a bbolt database in two passes: one computes the layout, and one writes the pages in order.
 
 use std::io::{self, Write};
 
@@ -7,20 +7,20 @@ use super::{
     checksum,
 };
 
-/// The pages before the buckets: two of meta, and that of free ones.
+/// The number of pages before the buckets: two meta pages and the freelist.
 const FIRST_PAGE: u64 = 3;
 /// bbolt panics when it rebalances a node whose parent has fewer children.
 const BRANCH_CHILDREN_MIN: usize = 2;
 
-/// Entries of a bucket, in the order of their keys. Values may be elsewhere until they are written.
+/// A bucket's entries, in key order. Values can be loaded lazily, when they are written.
 pub trait Entries {
-    /// Their number.
+    /// Returns the number of entries.
     fn count(&self) -> usize;
-    /// The key of one.
+    /// Returns the key of an entry.
     fn key(&self, number: usize) -> Vec<u8>;
-    /// The length of its value.
+    /// Returns the length of an entry's value.
     fn value_bytes(&self, number: usize) -> usize;
-    /// Appends its value.
+    /// Appends an entry's value to `out`.
     fn append_value(&self, number: usize, out: &mut Vec<u8>) -> io::Result<()>;
 }
 
@@ -43,31 +43,31 @@ impl Entries for Vec<(Vec<u8>, Vec<u8>)> {
     }
 }
 
-/// Where each page of a database goes.
+/// The page layout of a database.
 pub struct Plan<'a> {
     buckets: Vec<(&'a str, Tree<'a>)>,
-    /// The page with the names of the buckets, which is the last.
+    /// The page with the bucket names, which is the last page.
     root: u64,
 }
 
 struct Tree<'a> {
     entries: &'a dyn Entries,
     leaves: Vec<Node>,
-    /// From the leaves up.
+    /// The branch levels, from the leaves up.
     branches: Vec<Vec<Node>>,
 }
 
-/// A page and those that it runs over into.
+/// A page and its overflow pages.
 struct Node {
     page: u64,
     pages: u64,
-    /// Its elements: of a leaf entries, of a branch nodes of the level below.
+    /// The index of the first element: an entry for a leaf, or a node of the level below for a branch.
     first: usize,
     count: usize,
 }
 
 impl<'a> Plan<'a> {
-    /// Of buckets in the order of their names.
+    /// Computes the layout. The buckets must be sorted by name.
     pub fn new(buckets: Vec<(&'a str, &'a dyn Entries)>) -> Plan<'a> {
         let mut next = FIRST_PAGE;
         let buckets = buckets.into_iter();
@@ -78,16 +78,16 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// The length of the file.
+    /// Returns the size of the file.
     pub fn bytes(&self) -> u64 {
         (self.root + 1) * PAGE_BYTES as u64
     }
 
-    /// Writes it, from front to back.
+    /// Writes the database sequentially.
     ///
     /// # Errors
     ///
-    /// A value can't be read, or nothing can be written.
+    /// Reading a value or writing the output failed.
     pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         for number in 0..2 {
             out.write_all(&self.meta(number))?;
@@ -113,7 +113,7 @@ impl<'a> Plan<'a> {
         for word in [MAGIC, VERSION, PAGE_BYTES as u32, 0] {
             meta.extend_from_slice(&word.to_le_bytes());
         }
-        // The root bucket and its sequence, the free pages, the end of the file, the transaction.
+        // The root bucket and its sequence, the freelist page, the page count, and the transaction id.
         for word in [self.root, 0, 2, self.root + 1, number] {
             meta.extend_from_slice(&word.to_le_bytes());
         }
@@ -124,8 +124,8 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// Puts elements into as few nodes as they fit in; a node that is larger than a page has several. Each node gets `at_least`
-/// elements, if there are that many.
+/// Packs elements into as few nodes as possible. A node larger than a page gets overflow pages. Each node gets
+/// `at_least` elements, if there are that many.
 fn fill(count: usize, at_least: usize, size: impl Fn(usize) -> usize, next: &mut u64) -> Vec<Node> {
     let size = |number| HEADER_BYTES + size(number);
     // The first element of each node. An empty bucket has a page too.
@@ -139,7 +139,7 @@ fn fill(count: usize, at_least: usize, size: impl Fn(usize) -> usize, next: &mut
         }
         bytes += size;
     }
-    // A last node that is too small takes elements from the one before it, or joins it.
+    // An undersized last node borrows elements from its predecessor or merges with it.
     if let [.., before, last] = firsts[..]
         && count - last < at_least
     {
@@ -187,7 +187,7 @@ impl<'a> Tree<'a> {
         self.top()[0].page
     }
 
-    /// The nodes that a level of branches points to.
+    /// Returns the nodes that a branch level points to.
     fn below(&self, level: usize) -> &[Node] {
         match level.checked_sub(1) {
             Some(level) => &self.branches[level],
@@ -195,7 +195,7 @@ impl<'a> Tree<'a> {
         }
     }
 
-    /// The first key in a node below a level.
+    /// Returns the first key of a node below a branch level.
     fn first_key(&self, level: usize, number: usize) -> Vec<u8> {
         let mut first = self.below(level)[number].first;
         for level in (0..level).rev() {
@@ -228,11 +228,11 @@ impl<'a> Tree<'a> {
     }
 }
 
-/// A page in the making: elements say how far behind them their data begins.
+/// A page under construction. Each element stores the offset from itself to its data.
 struct Page {
     page: u64,
     flags: u16,
-    /// Each with the place of its data, from the first data on.
+    /// The elements, each with the offset of its bytes in `data`.
     elements: Vec<(usize, Element)>,
     data: Vec<u8>,
 }
@@ -252,7 +252,7 @@ impl Page {
         }
     }
 
-    /// Its value has to follow in `data`.
+    /// Adds a leaf element. The caller must append the value to `data`.
     fn add_to_leaf(&mut self, flags: u32, key: &[u8], value: usize) {
         let element = Element::Leaf {
             flags,

@@ -1,4 +1,4 @@
-//! Answers, errors and lines of them as etcd's gateway writes them.
+//! Encodes responses, errors and stream lines as etcd's gateway does.
 
 use axum::body::Body;
 use axum::response::Response;
@@ -25,7 +25,7 @@ pub(super) fn line<T: Serialize>(answer: Result<T, Status>) -> Bytes {
     text.into()
 }
 
-/// An error as the gateway writes it: the text twice. Since 3.6 etcd has no `error` any more, but clients look for it.
+/// The gateway's error body, which contains the text twice. etcd 3.6 dropped `error`, but clients still read it.
 #[derive(Serialize)]
 struct ErrorBody<'a> {
     error: &'a str,
@@ -33,7 +33,7 @@ struct ErrorBody<'a> {
     code: i32,
 }
 
-/// An error in the middle of a stream: `code` is what etcd 3.6 has, the rest what 3.4 had.
+/// An error within a stream. `code` matches etcd 3.6, and the other fields match 3.4.
 #[derive(Serialize)]
 struct StreamError {
     code: i32,
@@ -84,11 +84,12 @@ pub(super) fn set_json(headers: &mut HeaderMap) {
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
 }
 
-/// The table of the gateway since etcd 3.5. 3.4 said 412 for what failed on a precondition, 408 for what was cancelled.
+/// Maps a gRPC code to an HTTP status, as the gateway does since etcd 3.5. Version 3.4 returned 412 for a failed
+/// precondition and 408 for a cancellation.
 pub(super) fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
-        // A number without a name: the client has closed the request.
+        // 499 is the non-standard status "client closed request".
         Code::Cancelled => StatusCode::from_u16(499).unwrap_or(StatusCode::REQUEST_TIMEOUT),
         Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition => {
             StatusCode::BAD_REQUEST

@@ -1,4 +1,4 @@
-//! From an HTTP request to a call of a trait's method and back, one function for each shape of call.
+//! Translates HTTP requests into service method calls, with one function per RPC type.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -25,7 +25,7 @@ use super::messages::{Messages, Unread, too_large};
 use super::{MAX_BODY_BYTES, MAX_MESSAGE_BYTES};
 use crate::json;
 
-/// A call with one message each way.
+/// Handles a unary RPC.
 pub(super) async fn unary<I, O, F>(
     request: Request,
     call: impl FnOnce(tonic::Request<I>) -> F,
@@ -42,7 +42,7 @@ where
     }
 }
 
-/// A call with many answers.
+/// Handles a server-streaming RPC.
 pub(super) async fn streamed<I, O, S, F>(
     request: Request,
     call: impl FnOnce(tonic::Request<I>) -> F,
@@ -59,12 +59,12 @@ where
     }
 }
 
-/// A call with many messages each way, which are read as they arrive: answers to the first are written
-/// while the body is still open.
+/// Handles a bidirectional streaming RPC. Requests are read as they arrive, and responses are written while the body is
+/// still open.
 ///
-/// As in etcd, a first message that can't be read is an error of the call (`UNKNOWN` here, where it is
-/// `INVALID_ARGUMENT` elsewhere), and a later one ends the requests as the end of the body does: without
-/// a word. One that is too large is an error among the requests, as it is over gRPC.
+/// As in etcd, a malformed first message fails the call (with `UNKNOWN`, where other calls use `INVALID_ARGUMENT`), and
+/// a malformed later message silently ends the request stream. An oversized message becomes an error in the request
+/// stream, as over gRPC.
 pub(super) async fn bidirectional<I, O, S, F>(
     request: Request,
     call: impl FnOnce(tonic::Request<Streaming<I>>) -> F,
@@ -83,9 +83,9 @@ where
         first => first,
     };
     if let Ok(Some(())) = gone.try_recv() {
-        return failure(&Status::cancelled("caucus: the body did not arrive whole"));
+        return failure(&Status::cancelled("caucus: the request body is incomplete"));
     }
-    // Who only answers doesn't notice that nobody is there any more, and HTTP/1.1 waits for the last answer.
+    // A handler that only writes responses does not notice a disconnect, and HTTP/1.1 waits for the last response.
     let gone = async {
         if gone.await.is_err() {
             std::future::pending::<()>().await;
@@ -97,7 +97,7 @@ where
     lines(called.map(|answers| answers.map(|answers| answers.take_until(gone)))).await
 }
 
-/// The messages as gRPC's frames: the one thing tonic makes a stream of requests from.
+/// Re-encodes the messages as gRPC frames, the only input from which tonic builds a request stream.
 fn requests<I>(first: Option<Result<I, Unread>>, messages: Messages) -> Streaming<I>
 where
     I: Message + DeserializeOwned + Default + 'static,
@@ -115,12 +115,12 @@ where
         }
     });
     let decoder = ProstCodec::<I, I>::raw_decoder(BufferSettings::default());
-    // As a stream over gRPC, it may be asked again after its end.
+    // Like a gRPC stream, the body may be polled again after it has ended.
     let body = Body::from_stream(frames.fuse());
     Streaming::new_request(decoder, body, None, Some(MAX_MESSAGE_BYTES))
 }
 
-/// A message not compressed, after its length; the limit on messages is far below what a length can say.
+/// Encodes an uncompressed, length-prefixed gRPC frame. The message size limit is far below `u32::MAX`.
 fn frame(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
     let mut frame = BytesMut::with_capacity(length + 5);
@@ -130,10 +130,10 @@ fn frame(message: &impl Message) -> Bytes {
     frame.freeze()
 }
 
-/// Answers, a line for each, and one for the error they end with.
+/// Streams the responses as JSON lines, followed by a line for the terminal error, if any.
 ///
-/// Nothing is said before the first, as in etcd, so an error there has its status; that there were no
-/// answers at all makes no difference.
+/// As in etcd, the headers are held back until the first item, so an initial error determines the HTTP status. An empty
+/// stream succeeds.
 async fn lines<O, S>(called: Result<tonic::Response<S>, Status>) -> Response
 where
     O: Serialize + Send + 'static,
@@ -180,7 +180,8 @@ async fn message<I: DeserializeOwned + Default>(
     Ok(tonic::Request::from_parts(metadata, extensions, message))
 }
 
-/// As gateways do, the token goes on, and other headers only where their names ask for it.
+/// Converts headers to gRPC metadata. Like other gateways, this forwards `Authorization` and the headers prefixed with
+/// `grpc-metadata-`.
 fn metadata(headers: &HeaderMap) -> MetadataMap {
     const PREFIX: &str = "grpc-metadata-";
     let mut passed = HeaderMap::new();

@@ -1,11 +1,11 @@
-//! The JSON messages of a body, one after another, as they arrive.
+//! Incrementally parses the JSON messages of a request body.
 //!
 //! ```text
-//!  body ─▶ buffer, up to a limit ─▶ the end of the first value is found ─▶ message
+//!  body ─▶ buffer, up to a limit ─▶ find the end of the first value ─▶ message
 //! ```
 //!
-//! No more of the body is read than the next message needs, and no byte of it is looked at twice until
-//! its value is whole.
+//! The body is read only as far as the next message requires, and no byte is scanned twice before its value is
+//! complete.
 
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
@@ -18,17 +18,16 @@ use tonic::Status;
 use super::{MAX_BODY_BYTES, MAX_MESSAGE_BYTES};
 use crate::json;
 
-/// A reason to have no message where one should be. Nothing is read after either.
+/// The reason why a message could not be read. Either error ends the stream.
 #[derive(Debug)]
 pub(super) enum Unread {
-    /// It isn't JSON, or not of this message.
+    /// The text is not JSON, or does not match the message type.
     Malformed(String),
-    /// It is over the limit on messages.
+    /// The message exceeds the size limit.
     TooLarge(Status),
 }
 
-/// The words of gRPC for a message that is over the limit, whose length isn't known if it wasn't
-/// read.
+/// Returns gRPC's error for an oversized message. The length is unknown if the message was not read in full.
 pub(super) fn too_large(length: Option<usize>) -> Status {
     let length = length.map_or_else(|| "max".to_owned(), |length| format!("{length} vs."));
     let text = format!("grpc: received message larger than max ({length} {MAX_MESSAGE_BYTES})");
@@ -41,12 +40,12 @@ pub(super) struct Messages {
     buffer: BytesMut,
     value: Value,
     ended: bool,
-    /// Told if the body breaks off.
+    /// Signalled if the body ends with an error.
     gone: Option<oneshot::Sender<()>>,
 }
 
 impl Messages {
-    /// `gone`: told if the body breaks off, as it does when its client is gone.
+    /// `gone` is signalled if the body ends with an error, as it does when the client disconnects.
     pub(super) fn new(body: Body, gone: oneshot::Sender<()>) -> Self {
         Self {
             gone: Some(gone),
@@ -57,8 +56,8 @@ impl Messages {
         }
     }
 
-    /// The next message, as soon as it is whole; none at the end, or where the client is gone. Can be
-    /// dropped while it waits, and called again: nothing is lost.
+    /// Returns the next message as soon as it is complete, or `None` at the end of the body or after a disconnect. This
+    /// method is cancel safe.
     pub(super) async fn next<I>(&mut self) -> Option<Result<I, Unread>>
     where
         I: Message + DeserializeOwned + Default,
@@ -87,7 +86,7 @@ impl Messages {
                 return Some(Err(Unread::TooLarge(too_large(None))));
             }
             if self.ended {
-                // Cut short, or a word that only the end ends.
+                // The rest is truncated, or is a bare literal that only the end of the body terminates.
                 let rest = self.buffer.split();
                 return (!rest.is_empty()).then(|| Ok(rest.freeze()));
             }
@@ -108,8 +107,8 @@ impl Messages {
     }
 }
 
-/// The part of a JSON value in the buffer that has been looked at. Whether it is one is left to who
-/// reads it.
+/// The scanner state for the JSON value in the buffer. The scanner only finds the value's end and leaves validation to
+/// the parser.
 #[derive(Default)]
 struct Value {
     seen: usize,
@@ -119,7 +118,7 @@ struct Value {
 }
 
 impl Value {
-    /// The length of the value the buffer starts with, less white space; none if more is needed to tell.
+    /// Discards leading white space and returns the length of the first value, or `None` if more input is needed.
     fn end(&mut self, buffer: &mut BytesMut) -> Option<usize> {
         if self.seen == 0 {
             let blank = buffer.iter().take_while(|byte| byte.is_ascii_whitespace());
@@ -158,7 +157,7 @@ impl Value {
                 self.depth = self.depth.saturating_sub(1);
                 return self.depth == 0;
             }
-            // Nothing starts like this: no need to wait for what follows.
+            // No JSON value starts with this byte, so there is no need to wait for more input.
             other => return self.depth == 0 && self.seen == 1 && !starts_word(other),
         }
         false
@@ -169,7 +168,7 @@ fn starts_word(byte: u8) -> bool {
     matches!(byte, b'-' | b'0'..=b'9' | b't' | b'f' | b'n')
 }
 
-/// Whether a byte may be in a number, or in `true`, `false` and `null`.
+/// Whether a byte can appear in a number, `true`, `false` or `null`.
 fn is_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'+' | b'.')
 }

@@ -1,11 +1,11 @@
-//! JSON over HTTP, translated the way etcd's gateway does it.
+//! The JSON-over-HTTP gateway, compatible with etcd's.
 //!
 //! ```text
 //!  POST /v3/kv/range ─▶ body, read up to a limit ─▶ message ─▶ the trait's method ─▶ message ─▶ JSON
 //!  POST /v3/watch ─▶ body, as it arrives ─▶ messages ─▶ the trait's method ─▶ messages ─▶ lines of JSON
 //! ```
 //!
-//! The implementation is called directly, as tonic's server calls it: no second hop through gRPC.
+//! The gateway calls the service implementation directly, as tonic's server does, without a second hop through gRPC.
 
 use std::sync::Arc;
 
@@ -33,15 +33,13 @@ mod answer;
 mod call;
 mod messages;
 
-/// The size that a message may have, as JSON or not.
+/// The maximum size of a protobuf-encoded message, whether it arrives as JSON or over gRPC.
 pub const MAX_MESSAGE_BYTES: usize = MAX_REQUEST_BYTES + MESSAGE_OVERHEAD_BYTES;
 
-/// Base64 makes three bytes four, and names need room too.
+/// The maximum body size. Base64 expands three bytes to four, and field names add overhead.
 const MAX_BODY_BYTES: usize = MAX_MESSAGE_BYTES / 3 * 4 + MESSAGE_OVERHEAD_BYTES;
 
-/// A path's method over an implementation, by the shape of its call:
-/// `method!(implementation, unary, Trait::method)`.
-/// The implementation that the request brings in its extensions, for whoever sends it; else the one for all.
+/// Returns the per-caller service implementation from the request's extensions, or else the shared one.
 fn of<T: Send + Sync + 'static>(request: &Request, server: &Arc<T>) -> Arc<T> {
     let own = request.extensions().get::<Arc<T>>();
     Arc::clone(own.unwrap_or(server))
@@ -60,7 +58,7 @@ macro_rules! method {
     }};
 }
 
-/// Paths of calls with one message each way: `post!(router, implementation, path => Trait::method, …)`.
+/// Adds routes for unary calls: `post!(router, implementation, path => Trait::method, …)`.
 macro_rules! post {
     ($router:expr, $server:expr, $($path:literal => $service:ident :: $method:ident,)+) => {{
         let router = $router;
@@ -69,7 +67,7 @@ macro_rules! post {
     }};
 }
 
-/// The paths of the KV service.
+/// Returns the routes of the KV service.
 pub fn kv<T: Kv>(server: Arc<T>) -> Router {
     post!(Router::new(), server,
         "/v3/kv/range" => Kv::range,
@@ -80,7 +78,7 @@ pub fn kv<T: Kv>(server: Arc<T>) -> Router {
     )
 }
 
-/// The paths of the Cluster service.
+/// Returns the routes of the Cluster service.
 pub fn cluster<T: Cluster>(server: Arc<T>) -> Router {
     post!(Router::new(), server,
         "/v3/cluster/member/add" => Cluster::member_add,
@@ -91,7 +89,7 @@ pub fn cluster<T: Cluster>(server: Arc<T>) -> Router {
     )
 }
 
-/// The paths of the Maintenance service; `hashkv` and `downgrade` came with etcd 3.5.
+/// Returns the routes of the Maintenance service. `hashkv` and `downgrade` were added in etcd 3.5.
 pub fn maintenance<T: Maintenance>(server: Arc<T>) -> Router {
     let router = post!(Router::new(), server,
         "/v3/maintenance/alarm" => Maintenance::alarm,
@@ -106,20 +104,20 @@ pub fn maintenance<T: Maintenance>(server: Arc<T>) -> Router {
     router.route("/v3/maintenance/snapshot", snapshot)
 }
 
-/// The path of the Watch service: messages and answers are lines, both ways at once.
+/// Returns the route of the Watch service, which streams JSON lines in both directions.
 ///
-/// Unlike etcd's own, whose HTTP server answers when the body has ended, this answers while it is open.
-/// When it has ended the requests do, as over gRPC where a client closes its side; watches go on then
-/// until the client is gone, so an implementation has to go on. A request that is too large comes to it
-/// as an error, as over gRPC, and it has to end with that.
+/// etcd's HTTP server responds only after the request body has ended; this gateway responds while the body is open. The
+/// end of the body ends the request stream, like a gRPC half-close. The implementation must then keep the watches
+/// running until the client disconnects. An oversized request reaches the implementation as an error, as over gRPC, and
+/// the implementation must end the stream with that error.
 pub fn watch<T: Watch>(server: Arc<T>) -> Router {
     let watch = method!(server, bidirectional, Watch::watch);
     Router::new().route("/v3/watch", watch)
 }
 
-/// The paths of the Lease service, some of which have an older name too.
+/// Returns the routes of the Lease service, some of which have a legacy alias.
 ///
-/// `keepalive` takes many messages, and ends when they have ended and are answered.
+/// `keepalive` accepts a stream of requests, and ends once that stream has ended and every request has a response.
 pub fn lease<T: Lease>(server: Arc<T>) -> Router {
     let router = post!(Router::new(), server,
         "/v3/lease/grant" => Lease::lease_grant,
@@ -134,7 +132,7 @@ pub fn lease<T: Lease>(server: Arc<T>) -> Router {
     router.route("/v3/lease/keepalive", keepalive)
 }
 
-/// The paths of the Lock service.
+/// Returns the routes of the Lock service.
 pub fn lock<T: Lock>(server: Arc<T>) -> Router {
     post!(Router::new(), server,
         "/v3/lock/lock" => Lock::lock,
@@ -142,7 +140,7 @@ pub fn lock<T: Lock>(server: Arc<T>) -> Router {
     )
 }
 
-/// The paths of the Election service.
+/// Returns the routes of the Election service.
 pub fn election<T: Election>(server: Arc<T>) -> Router {
     let router = post!(Router::new(), server,
         "/v3/election/campaign" => Election::campaign,
@@ -154,7 +152,7 @@ pub fn election<T: Election>(server: Arc<T>) -> Router {
     router.route("/v3/election/observe", observe)
 }
 
-/// The paths of the Auth service.
+/// Returns the routes of the Auth service.
 pub fn auth<T: Auth>(server: Arc<T>) -> Router {
     post!(Router::new(), server,
         "/v3/auth/enable" => Auth::auth_enable,
@@ -177,7 +175,7 @@ pub fn auth<T: Auth>(server: Arc<T>) -> Router {
     )
 }
 
-/// All paths of this gateway; what else is below `/v3/` isn't found.
+/// Returns all routes of the gateway. Any other path below `/v3/` returns 404.
 pub fn router<T>(server: Arc<T>) -> Router
 where
     T: Kv + Watch + Lease + Cluster + Maintenance + Auth + Lock + Election,
@@ -193,23 +191,23 @@ where
         .fallback(not_found)
 }
 
-/// The answer of etcd's gateway on a path it doesn't have.
+/// Returns the response of etcd's gateway to an unknown path.
 pub async fn not_found() -> Response {
     refusal(&Status::not_found("Not Found"))
 }
 
-/// An error where no method was called.
+/// Builds an error response for a request that reached no service method.
 pub fn refusal(status: &Status) -> Response {
     failure(status)
 }
 
-/// The line that ends a stream which goes on no more.
+/// Returns the error line that terminates a stream.
 pub fn last_line(status: Status) -> Bytes {
     line::<()>(Err(status))
 }
 
-/// Since 3.5, etcd's gateway answers an unsupported method with 501. `OPTIONS` never reaches etcd's gateway; here it is 405,
-/// because a browser's preflight request from an origin that is not allowed is not a server error.
+/// Since 3.5, etcd's gateway returns 501 for an unsupported method. `OPTIONS` never reaches etcd's gateway; here it is
+/// 405, because a browser's preflight request from an origin that is not allowed is not a server error.
 async fn wrong_method(method: Method) -> Response {
     let mut response = refusal(&Status::unimplemented("Method Not Allowed"));
     if method == Method::OPTIONS {

@@ -1,4 +1,4 @@
-//! Makes the steps of a script from a seed.
+//! Generates the steps of a script from a seed.
 
 use bytes::Bytes;
 
@@ -10,7 +10,7 @@ use crate::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
-/// Flat names, and names in directories: some begin others, and one is the last of all but has no end.
+/// Flat keys and keys in directories. Some are prefixes of others, and the last one has no finite prefix end.
 const KEYS: [&[u8]; 16] = [
     b"k",
     b"k1",
@@ -30,7 +30,7 @@ const KEYS: [&[u8]; 16] = [
     b"\xff\xff",
 ];
 
-/// Beginnings of keys: whole segments, parts of one, everything.
+/// Key prefixes, covering whole segments and partial ones.
 const PREFIXES: [&[u8]; 11] = [
     b"k",
     b"foo",
@@ -45,19 +45,19 @@ const PREFIXES: [&[u8]; 11] = [
     b"\xff",
 ];
 
-/// Few, so that values repeat.
+/// Few values, so that they repeat.
 const VALUES: [&[u8]; 5] = [b"", b"one", b"three", b"two", b"\x00\xfe"];
 
-/// No server gets there.
+/// A revision that no server reaches.
 const FUTURE: i64 = 1 << 50;
 
-/// No script makes a lease.
+/// A lease id that does not exist, because scripts grant no leases.
 const NO_LEASE: i64 = 77;
 
-/// The depth of nested transactions.
+/// The maximum nesting depth of transactions.
 const DEPTH: usize = 2;
 
-/// The steps between two cuts of the history.
+/// The average number of steps between compactions.
 const COMPACTION: u64 = 40;
 
 pub(super) fn steps(seed: u64) -> Vec<Step> {
@@ -73,7 +73,7 @@ pub(super) fn steps(seed: u64) -> Vec<Step> {
     steps
 }
 
-/// SplitMix64: the script of a seed stays the same whatever a library does.
+/// A SplitMix64 generator, so that a seed's script does not depend on a library version.
 struct Generator {
     state: u64,
     step: usize,
@@ -92,7 +92,7 @@ impl Generator {
         self.next() % end
     }
 
-    /// True in one of so many cases.
+    /// Returns `true` with probability `1 / cases`.
     fn one_in(&mut self, cases: u64) -> bool {
         self.below(cases) == 0
     }
@@ -106,7 +106,7 @@ impl Generator {
         Bytes::from_static(self.pick(&KEYS))
     }
 
-    /// The revision of a step before this one, most often of a late one.
+    /// Returns the revision of an earlier step, usually a recent one.
     fn revision(&mut self) -> i64 {
         let back = if self.one_in(5) { 200 } else { 25 };
         let back = usize::try_from(self.below(back)).unwrap_or_default();
@@ -128,7 +128,7 @@ impl Generator {
         }
     }
 
-    /// A key and where the range ends that begins there.
+    /// Returns a key and a range end.
     fn span(&mut self) -> (Bytes, Bytes) {
         let key = self.key();
         match self.below(10) {
@@ -139,7 +139,7 @@ impl Generator {
             }
             6 => (key, Bytes::from_static(b"\0")),
             7 => (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")),
-            // Either way round, and with nothing between.
+            // The range may be reversed or empty.
             _ => (key, self.key()),
         }
     }
@@ -198,7 +198,7 @@ impl Generator {
         request
     }
 
-    /// Of wide ranges fewer, or little would stay to read.
+    /// Generates a delete. Wide ranges are rare, so that enough keys remain to read.
     fn delete_range(&mut self) -> DeleteRangeRequest {
         let (key, range_end) = match self.one_in(3) {
             true => self.span(),
@@ -223,8 +223,8 @@ impl Generator {
         }
     }
 
-    /// A deletion to the end of all keys isn't seen to collide with a put. If the put keeps what was
-    /// deleted, etcd 3.4 ends of it: such puts keep nothing.
+    /// Generates a top-level transaction. The duplicate key check misses a conflict between an unbounded delete and a
+    /// put, and etcd 3.4 crashes if that put keeps the deleted value or lease. Such puts therefore keep neither.
     fn outer_txn(&mut self) -> TxnRequest {
         let mut txn = self.txn(DEPTH);
         if deletes_to_the_end(&txn) {
@@ -277,7 +277,7 @@ impl Generator {
             false => (self.key(), Bytes::new()),
         };
         let target = self.pick(&targets);
-        // What isn't there counts as zero, and so does a value for another target.
+        // A missing operand counts as zero, and so does an operand for a different target.
         let given = match self.one_in(12) {
             true => self.pick(&targets),
             false => target,
@@ -302,7 +302,7 @@ impl Generator {
         }
     }
 
-    /// A step that no server takes. Sorting by what isn't defined is left out: etcd 3.4 ends of it.
+    /// Generates a step that every server rejects. Undefined sort options are omitted, because they crash etcd 3.4.
     fn bad(&mut self) -> Step {
         let mut put = self.put();
         let mut range = self.range();
@@ -370,7 +370,7 @@ fn keep_nothing(txn: &mut TxnRequest) {
     }
 }
 
-/// The first key behind those that begin so; one zero byte, all keys, if there is none.
+/// Returns the first key after all keys with the prefix, or one zero byte (unbounded) if there is none.
 fn end_of_prefix(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {

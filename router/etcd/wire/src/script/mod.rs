@@ -1,12 +1,12 @@
-//! The same operations for two servers, to find where their answers differ.
+//! Differential testing: runs the same operations on two servers and compares their responses.
 //!
 //! ```text
-//!  seed ─▶ steps ─┬─▶ server A ─▶ answers, normalised ─┐
-//!                 └─▶ server B ─▶ answers, normalised ─┴─▶ the first difference
+//!  seed ─▶ steps ─┬─▶ server A ─▶ responses, normalised ─┐
+//!                 └─▶ server B ─▶ responses, normalised ─┴─▶ the first difference
 //! ```
 //!
-//! Servers count revisions differently, some with gaps. So a request names "the revision of step N", and in
-//! answers a revision is replaced by the step that made it. Both servers have to be empty at the start.
+//! Servers number revisions differently, some with gaps. A request therefore refers to "the revision of step N", and
+//! each revision in a response is replaced by the step that created it. Both servers must start empty.
 
 mod generate;
 mod normal;
@@ -26,7 +26,7 @@ use normal::Revisions;
 /// The number of operations in a script.
 pub const STEPS: usize = 600;
 
-/// One operation of a script; revisions in it are names of steps.
+/// One operation of a script. Its revisions refer to steps.
 #[derive(Debug, Clone, PartialEq)]
 enum Step {
     Range(RangeRequest),
@@ -36,36 +36,36 @@ enum Step {
     Compact(CompactionRequest),
 }
 
-/// The request of a step, and the server's answer; revisions are names of steps.
+/// A step's request and the server's response, with revisions replaced by steps.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// The request, readable.
+    /// The request, in readable form.
     pub request: String,
-    /// The answer as JSON, or the error.
+    /// The response as JSON, or the error.
     pub answer: String,
 }
 
-/// A server's answers to a script.
+/// A server's responses to a script.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transcript {
-    /// The seed that the script was made from.
+    /// The seed that generated the script.
     pub seed: u64,
-    /// The steps in their order.
+    /// The steps, in order.
     pub entries: Vec<Entry>,
 }
 
-/// The place where two transcripts part.
+/// The first difference between two transcripts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Difference {
     /// The seed of both scripts.
     pub seed: u64,
-    /// The step at which the answers differ.
+    /// The step at which the responses differ.
     pub step: usize,
     /// The request.
     pub request: String,
-    /// The answer of the first server.
+    /// The first server's response.
     pub left: String,
-    /// The answer of the second server.
+    /// The second server's response.
     pub right: String,
 }
 
@@ -81,7 +81,7 @@ impl fmt::Display for Difference {
     }
 }
 
-/// Sends the script of a seed to a server, one operation after the other.
+/// Runs the script for a seed against a server, one operation at a time.
 pub async fn run(channel: Channel, seed: u64) -> Transcript {
     let mut client = KvClient::new(channel);
     let mut revisions = Revisions::new(base(&mut client).await);
@@ -96,7 +96,7 @@ pub async fn run(channel: Channel, seed: u64) -> Transcript {
     Transcript { seed, entries }
 }
 
-/// The place where two servers' answers to the same script part first; none if they agree.
+/// Returns the first difference between two servers' responses to the same script, or `None` if they agree.
 pub fn compare(left: &Transcript, right: &Transcript) -> Option<Difference> {
     const NOTHING: &str = "(nothing)";
     let both = left.entries.len().max(right.entries.len());
@@ -122,7 +122,7 @@ pub fn compare(left: &Transcript, right: &Transcript) -> Option<Difference> {
     None
 }
 
-/// The revision of what is there before the first step.
+/// Returns the server's revision before the first step.
 async fn base(client: &mut KvClient<Channel>) -> i64 {
     let request = RangeRequest {
         key: "k".into(),
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_is_a_script() {
+    fn seed_determines_the_script() {
         assert_eq!(generate::steps(1), generate::steps(1));
         assert_ne!(generate::steps(1), generate::steps(2));
         assert_eq!(generate::steps(1).len(), STEPS);

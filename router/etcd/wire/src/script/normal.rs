@@ -1,4 +1,4 @@
-//! Takes from answers what two servers that agree may say differently.
+//! Normalises responses by removing the details in which equivalent servers may differ.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -19,10 +19,10 @@ use crate::etcdserverpb::{
 };
 use crate::mvccpb::KeyValue;
 
-/// Behind all revisions there are: where the names of steps begin.
+/// The base of the placeholders that refer to steps, above all real revisions.
 const NAMES: i64 = 1 << 60;
 
-/// The name of the revision that holds after a step, for a request.
+/// Returns the placeholder for the revision after a step, for use in a request.
 pub(super) fn revision_of(step: usize) -> i64 {
     NAMES + i64::try_from(step).unwrap_or_default()
 }
@@ -32,7 +32,7 @@ fn step_of(revision: i64) -> Option<usize> {
     (step < STEPS).then_some(step)
 }
 
-/// The revisions that a server gave to the steps.
+/// The revisions that a server assigned to the steps.
 pub(super) struct Revisions {
     base: i64,
     made: BTreeMap<i64, usize>,
@@ -49,7 +49,7 @@ impl Revisions {
         }
     }
 
-    /// A step wrote something.
+    /// Records the revision that a step created.
     pub(super) fn made(&mut self, step: usize, header: Option<&ResponseHeader>) {
         let revision = header.map_or(0, |header| header.revision);
         self.made.entry(revision).or_insert(step);
@@ -61,7 +61,7 @@ impl Revisions {
             .push(last.map_or(self.base, |(revision, _)| *revision));
     }
 
-    /// Names in a request become what they stand for.
+    /// Replaces the placeholders in a request with real revisions.
     pub(super) fn resolve(&self, step: &mut Step) {
         match step {
             Step::Range(request) => self.resolve_range(request),
@@ -107,10 +107,10 @@ impl Revisions {
         }
     }
 
-    /// An answer, readable.
+    /// Returns a response in readable form.
     pub(super) fn answer(&self, answer: &impl Serialize) -> String {
         readable(answer, &|name, revision| match name {
-            // A server may be further than the last write, if nothing is there to see.
+            // A server's revision may be ahead of the last write without any visible change.
             "revision" => self.at(revision),
             _ => self.exactly(revision),
         })
@@ -125,7 +125,7 @@ impl Revisions {
         }
     }
 
-    /// Keys have the revision of a step, or the script isn't alone.
+    /// Names a key's revision. It must belong to a step, unless another client is writing.
     fn exactly(&self, revision: i64) -> String {
         match self.made.get(&revision) {
             Some(step) => format!("step {step}"),
@@ -135,7 +135,7 @@ impl Revisions {
     }
 }
 
-/// A request with the names of steps.
+/// Returns a request in readable form, with revisions shown as steps.
 pub(super) fn request(step: &Step) -> String {
     let name = |_: &str, revision| match step_of(revision) {
         Some(step) => format!("step {step}"),
@@ -154,7 +154,7 @@ pub(super) fn error(status: &Status) -> String {
     format!("{:?}: {}", status.code(), status.message())
 }
 
-/// JSON with keys and values as text, revisions as names, and nothing about the server.
+/// Returns JSON with keys and values as text, revisions as step names, and no server-specific fields.
 fn readable(message: &impl Serialize, name: &dyn Fn(&str, i64) -> String) -> String {
     match serde_json::to_value(message) {
         Ok(mut value) => {
@@ -192,7 +192,7 @@ fn rename(value: &mut Value, name: &dyn Fn(&str, i64) -> String) {
     }
 }
 
-/// Whether a transaction made a revision.
+/// Whether a transaction created a revision.
 pub(super) fn wrote(answer: &TxnResponse) -> bool {
     let mut responses = answer.responses.iter();
     responses.any(|operation| match &operation.response {
@@ -203,7 +203,7 @@ pub(super) fn wrote(answer: &TxnResponse) -> bool {
     })
 }
 
-/// Puts the answers to the reads of a transaction in order.
+/// Normalises the order of the range responses in a transaction.
 pub(super) fn order_txn(request: &TxnRequest, answer: &mut TxnResponse) {
     let operations = match answer.succeeded {
         true => &request.success,
@@ -222,8 +222,8 @@ pub(super) fn order_txn(request: &TxnRequest, answer: &mut TxnResponse) {
     }
 }
 
-/// Among equals the order isn't defined: they are put in the order of their keys. Where a limit cuts, it
-/// isn't defined which of the last ones there are: only how many they are is kept.
+/// Sorts ties by key, because their order is undefined. If a limit truncates the last tie, its members are undefined
+/// too, so only their count is kept.
 pub(super) fn order(request: &RangeRequest, answer: &mut RangeResponse) {
     let Ok(target) = SortTarget::try_from(request.sort_target) else {
         return;
@@ -231,7 +231,7 @@ pub(super) fn order(request: &RangeRequest, answer: &mut RangeResponse) {
     if target == SortTarget::Key {
         return;
     }
-    // Values that aren't shown can't be compared: all may be equal, but nothing may be out of place.
+    // Omitted values cannot be compared, so treat them all as equal.
     let hidden = request.keys_only && target == SortTarget::Value;
     let equal = |a: &KeyValue, b: &KeyValue| hidden || by(target, a, b) == Ordering::Equal;
     let mut ordered = Vec::with_capacity(answer.kvs.len());
@@ -259,7 +259,7 @@ fn by(target: SortTarget, a: &KeyValue, b: &KeyValue) -> Ordering {
     }
 }
 
-/// Only what the pair was sorted by.
+/// Keeps only the field that the pair was sorted by.
 fn anonymous(target: SortTarget, pair: &KeyValue) -> KeyValue {
     let mut kept = KeyValue::default();
     match target {

@@ -1,4 +1,4 @@
-//! Requests with what is wrong with them, as the checks say it and as etcd does.
+//! Tests that request validation returns the same errors as etcd.
 
 use caucus_etcd::etcdserverpb::kv_client::KvClient;
 use caucus_etcd::etcdserverpb::request_op::Request;
@@ -89,9 +89,9 @@ fn compares(count: usize, key: &'static str) -> Request {
 
 fn single() -> Vec<Case> {
     vec![
-        case("a read of nothing", range(""), Refusal::EmptyKey),
+        case("a read with an empty key", range(""), Refusal::EmptyKey),
         case("a read", range("a"), None),
-        case("a write to nothing", put(""), Refusal::EmptyKey),
+        case("a put with an empty key", put(""), Refusal::EmptyKey),
         case(
             "the key is checked first",
             keep("", "v", 1),
@@ -99,7 +99,11 @@ fn single() -> Vec<Case> {
         ),
         case("then the value", keep("a", "v", 1), Refusal::ValueProvided),
         case("then the lease", keep("a", "", 1), Refusal::LeaseProvided),
-        case("a deletion of nothing", delete("", "b"), Refusal::EmptyKey),
+        case(
+            "a delete with an empty key",
+            delete("", "b"),
+            Refusal::EmptyKey,
+        ),
         case("a deletion of an empty range", delete("b", "a"), None),
     ]
 }
@@ -113,37 +117,45 @@ fn shapes() -> Vec<Case> {
     vec![
         case("an empty transaction", then(vec![]), None),
         case("an empty operation", empty.clone(), Refusal::KeyNotFound),
-        case("empty, nested", then(vec![empty]), Refusal::KeyNotFound),
-        case("no key to compare", compares(1, ""), Refusal::EmptyKey),
         case(
-            "nothing to compare, nested",
+            "a nested empty operation",
+            then(vec![empty]),
+            Refusal::KeyNotFound,
+        ),
+        case(
+            "a comparison with an empty key",
+            compares(1, ""),
+            Refusal::EmptyKey,
+        ),
+        case(
+            "a nested comparison with an empty key",
             then(vec![compares(1, "")]),
             Refusal::EmptyKey,
         ),
-        case("as many as there may be", then(reads(128)), None),
-        case("one more", then(reads(129)), Refusal::TooManyOps),
+        case("the maximum number of operations", then(reads(128)), None),
+        case("too many operations", then(reads(129)), Refusal::TooManyOps),
         case(
-            "one more failure",
+            "too many operations in the failure branch",
             txn(vec![], reads(129)),
             Refusal::TooManyOps,
         ),
         case(
-            "one more comparison",
+            "too many comparisons",
             compares(129, "a"),
             Refusal::TooManyOps,
         ),
         case(
-            "counting comes first",
+            "the count is checked first",
             compares(129, ""),
             Refusal::TooManyOps,
         ),
         case(
-            "nested, what the parent leaves",
+            "nested operations at the limit",
             then(vec![then(reads(127))]),
             None,
         ),
         case(
-            "nested, one more",
+            "nested operations over the limit",
             then(vec![then(reads(128))]),
             Refusal::TooManyOps,
         ),
@@ -153,7 +165,7 @@ fn shapes() -> Vec<Case> {
             Refusal::ValueProvided,
         ),
         case(
-            "keys before collisions",
+            "keys are checked before conflicts",
             txn(vec![put("a"), put("a")], vec![range("")]),
             Refusal::EmptyKey,
         ),
@@ -165,12 +177,28 @@ fn collisions() -> Vec<Case> {
     vec![
         case("two puts", then(vec![put("a"), put("a")]), twice),
         case("two keys", then(vec![put("a"), put("b")]), None),
-        case("either or", txn(vec![put("a")], vec![put("a")]), None),
-        case("in failure", txn(vec![], vec![put("a"), put("a")]), twice),
+        case(
+            "the same key in both branches",
+            txn(vec![put("a")], vec![put("a")]),
+            None,
+        ),
+        case(
+            "two puts in the failure branch",
+            txn(vec![], vec![put("a"), put("a")]),
+            twice,
+        ),
         case("put, delete", then(vec![put("a"), delete("a", "")]), twice),
         case("delete, put", then(vec![delete("a", ""), put("a")]), twice),
-        case("in a range", then(vec![delete("a", "c"), put("b")]), twice),
-        case("at its end", then(vec![delete("a", "c"), put("c")]), None),
+        case(
+            "a put inside a deleted range",
+            then(vec![delete("a", "c"), put("b")]),
+            twice,
+        ),
+        case(
+            "a put at the end of a deleted range",
+            then(vec![delete("a", "c"), put("c")]),
+            None,
+        ),
         case("a longer key", then(vec![delete("a", ""), put("ab")]), None),
         case(
             "two deletions",
@@ -178,12 +206,12 @@ fn collisions() -> Vec<Case> {
             None,
         ),
         case(
-            "all keys from one on",
+            "an unbounded delete",
             then(vec![delete("a", "\0"), put("b")]),
             None,
         ),
         case(
-            "a range the wrong way round",
+            "a reversed range",
             then(vec![delete("b", "a"), put("b"), put("a")]),
             None,
         ),
@@ -198,30 +226,42 @@ fn nested_collisions() -> Vec<Case> {
         case("above", then(vec![put("a"), a()]), twice),
         case("beside", then(vec![a(), a()]), twice),
         case(
-            "either or",
+            "the same key in both nested branches",
             then(vec![txn(vec![put("a")], vec![put("a")])]),
             None,
         ),
         case(
-            "either or, and above",
+            "both nested branches and the parent",
             then(vec![txn(vec![put("a")], vec![put("a")]), put("a")]),
             twice,
         ),
         case(
-            "a failure beside",
+            "a sibling's failure branch",
             then(vec![txn(vec![], vec![put("a")]), a()]),
             twice,
         ),
-        case("deleted above", then(vec![a(), delete("a", "")]), twice),
-        case("deleted, then put beside", then(vec![gone(), a()]), twice),
-        case("put, then deleted beside", then(vec![a(), gone()]), None),
         case(
-            "deleted below, put above",
+            "deleted by the parent",
+            then(vec![a(), delete("a", "")]),
+            twice,
+        ),
+        case(
+            "deleted, then put by a sibling",
+            then(vec![gone(), a()]),
+            twice,
+        ),
+        case(
+            "put, then deleted by a sibling",
+            then(vec![a(), gone()]),
+            None,
+        ),
+        case(
+            "deleted by a child, put by the parent",
             then(vec![put("a"), gone()]),
             twice,
         ),
         case(
-            "deleted or put",
+            "deleted in one branch, put in the other",
             then(vec![txn(vec![delete("a", "")], vec![put("a")])]),
             None,
         ),
@@ -239,7 +279,7 @@ fn cases() -> Vec<Case> {
 }
 
 #[test]
-fn the_checks_know() {
+fn validation_returns_the_expected_errors() {
     for case in cases() {
         let checked = match &case.request {
             Request::RequestRange(request) => check::range(request),
@@ -251,9 +291,9 @@ fn the_checks_know() {
     }
 }
 
-/// Not in the tables: etcd 3.4 dies of such a target, 3.5 has this error.
+/// These cases are not in the tables, because they crash etcd 3.4. Version 3.5 returns this error.
 #[test]
-fn sort_options_are_defined() {
+fn undefined_sort_options_are_rejected() {
     for (order, target) in [(3, 0), (-1, 0), (0, 5), (1, -1)] {
         let request = RangeRequest {
             key: "a".into(),
@@ -266,7 +306,7 @@ fn sort_options_are_defined() {
 }
 
 #[tokio::test]
-async fn etcd_says_the_same() {
+async fn etcd_returns_the_same_errors() {
     let Some(etcd) = Etcd::start().await else {
         return;
     };

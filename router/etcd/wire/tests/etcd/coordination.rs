@@ -1,5 +1,5 @@
-//! Leases, locks and elections: what is refused, as the checks say it and as etcd does, over gRPC and
-//! through its gateway.
+//! Tests that lease, lock and election requests fail with the same errors as in etcd, over gRPC and through its
+//! gateway.
 
 use caucus_etcd::etcdserverpb as pb;
 use caucus_etcd::real::Etcd;
@@ -18,7 +18,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 
-/// A lease that is there, and one that isn't.
+/// The ids of an existing lease and of a missing one.
 const LEASE: i64 = 7;
 const NO_LEASE: i64 = 99;
 
@@ -36,13 +36,13 @@ enum Call {
 
 use Call::{Campaign, Grant, Leader, Lock, Proclaim, Resign, Revoke, TimeToLive, Unlock};
 
-/// The service that finds what is wrong.
+/// The expected result of a request, and the layer that detects an error.
 enum Found {
-    /// Nothing is.
+    /// The request succeeds.
     Fine,
-    /// The check, as the message alone tells.
+    /// Stateless validation rejects the request.
     Checked(Refusal),
-    /// The one that keeps the keys.
+    /// The store rejects the request.
     Kept(Refusal),
 }
 
@@ -99,14 +99,14 @@ fn leader_of(name: &'static str) -> Call {
     Leader(election::LeaderRequest { name: name.into() })
 }
 
-/// In this order. Each is asked twice, over gRPC and through the gateway.
+/// The lease cases, in execution order. Each runs twice, over gRPC and through the gateway.
 fn leases() -> Vec<(&'static str, Call, Found)> {
     let max = check::MAX_LEASE_TTL_S;
     let too_large = || Checked(Refusal::LeaseTtlTooLarge);
     vec![
-        ("no time to live", grant(0, 0), Fine),
-        ("less than none", grant(0, -1), Fine),
-        ("the longest", grant(0, max), Fine),
+        ("zero TTL", grant(0, 0), Fine),
+        ("negative TTL", grant(0, -1), Fine),
+        ("maximum TTL", grant(0, max), Fine),
         ("longer", grant(0, max + 1), too_large()),
         (
             "the id is taken",
@@ -114,18 +114,18 @@ fn leases() -> Vec<(&'static str, Call, Found)> {
             Kept(Refusal::LeaseExists),
         ),
         (
-            "the time is checked first",
+            "the TTL is checked first",
             grant(LEASE, max + 1),
             too_large(),
         ),
-        ("revoke none", revoke(0), Kept(Refusal::LeaseNotFound)),
+        ("revoke lease 0", revoke(0), Kept(Refusal::LeaseNotFound)),
         (
-            "revoke another",
+            "revoke a missing lease",
             revoke(NO_LEASE),
             Kept(Refusal::LeaseNotFound),
         ),
-        ("time to live of none", time_to_live(0), Fine),
-        ("of another", time_to_live(NO_LEASE), Fine),
+        ("TTL of lease 0", time_to_live(0), Fine),
+        ("TTL of a missing lease", time_to_live(NO_LEASE), Fine),
     ]
 }
 
@@ -139,7 +139,7 @@ fn locks() -> Vec<(&'static str, Call, Found)> {
             Kept(Refusal::LeaseNotFound),
         ),
         (
-            "a lease below zero",
+            "a negative lease id",
             lock("m", -1),
             Kept(Refusal::LeaseNotFound),
         ),
@@ -154,7 +154,7 @@ fn elections() -> Vec<(&'static str, Call, Found)> {
     let none = || Checked(Refusal::LeaderNotProvided);
     vec![
         (
-            "nobody leads",
+            "no leader elected",
             leader_of("e"),
             Kept(Refusal::ElectionNoLeader),
         ),
@@ -164,7 +164,7 @@ fn elections() -> Vec<(&'static str, Call, Found)> {
             campaign("f", NO_LEASE),
             Kept(Refusal::LeaseNotFound),
         ),
-        ("somebody leads", leader_of("e"), Fine),
+        ("a leader is elected", leader_of("e"), Fine),
         ("no leader", proclaim(None), none()),
         (
             "no key",
@@ -179,17 +179,17 @@ fn elections() -> Vec<(&'static str, Call, Found)> {
         ),
         ("no leader to resign", resign(None), none()),
         (
-            "none with a key",
+            "resign with an empty key",
             resign(leader("", 1, LEASE)),
             Checked(Refusal::EmptyKey),
         ),
         ("resign from another key", resign(leader("e/8", 1, 8)), Fine),
         (
-            "from another revision",
+            "resign with another revision",
             resign(leader("e/7", 1, LEASE)),
             Fine,
         ),
-        ("that changed nothing", leader_of("e"), Fine),
+        ("the leader is unchanged", leader_of("e"), Fine),
     ]
 }
 
@@ -209,7 +209,7 @@ impl Call {
         }
     }
 
-    /// Locks and elections pass on the texts of others without their codes.
+    /// Returns the expected status. The Lock and Election services relay error texts without their codes.
     fn status(&self, error: Refusal) -> Status {
         match self {
             Grant(_) | Revoke(_) | TimeToLive(_) => error.into(),
@@ -256,7 +256,7 @@ async fn post(etcd: &Etcd, path: &str, request: &impl Serialize) -> (u16, Value)
         .body(Full::<bytes::Bytes>::from(text))
         .expect("a request");
     let client = Client::builder(TokioExecutor::new()).build_http();
-    let answer = client.request(request).await.expect("an answer");
+    let answer = client.request(request).await.expect("the request succeeds");
     let status = answer.status().as_u16();
     let body = answer.collect().await.expect("a body").to_bytes();
     (status, serde_json::from_slice(&body).expect("JSON"))
@@ -268,12 +268,12 @@ fn http_status(code: Code) -> u16 {
         Code::FailedPrecondition => 412,
         Code::OutOfRange => 400,
         Code::Unknown => 500,
-        other => panic!("{other} isn't expected of these"),
+        other => panic!("unexpected code {other}"),
     }
 }
 
 #[test]
-fn the_checks_know() {
+fn validation_returns_the_expected_errors() {
     for (what, call, found) in cases() {
         let expected = match found {
             Fine | Kept(_) => Ok(()),
@@ -284,7 +284,7 @@ fn the_checks_know() {
 }
 
 #[tokio::test]
-async fn etcd_says_the_same() {
+async fn etcd_returns_the_same_errors() {
     let Some(etcd) = Etcd::start().await else {
         return;
     };
@@ -312,9 +312,9 @@ async fn etcd_says_the_same() {
     }
 }
 
-/// The answers where nothing is refused.
+/// Records etcd's responses to successful lease requests.
 #[tokio::test]
-async fn etcd_answers_so() {
+async fn etcd_lease_responses_match_expectations() {
     let Some(etcd) = Etcd::start().await else {
         return;
     };
@@ -334,7 +334,10 @@ async fn etcd_answers_so() {
         id: NO_LEASE,
         keys: true,
     };
-    let answer = leases.lease_time_to_live(request).await.expect("an answer");
+    let answer = leases
+        .lease_time_to_live(request)
+        .await
+        .expect("the request succeeds");
     let answer = answer.into_inner();
     assert_eq!(
         (answer.id, answer.ttl, answer.granted_ttl),
@@ -346,21 +349,24 @@ async fn etcd_answers_so() {
         .lease_keep_alive(futures::stream::iter(requests))
         .await;
     let mut answers = answers.expect("answers").into_inner();
-    // No error, and the stream ends with the requests.
+    // A missing lease is not an error, and the response stream ends with the request stream.
     for expected in [(NO_LEASE, 0), (LEASE, 60), (0, 0)] {
         let answer = answers
             .message()
             .await
-            .expect("an answer")
-            .expect("one more");
+            .expect("the stream has no error")
+            .expect("the stream has another response");
         assert_eq!((answer.id, answer.ttl), expected);
     }
-    assert_eq!(answers.message().await.expect("an end"), None);
+    assert_eq!(
+        answers.message().await.expect("the stream ends cleanly"),
+        None
+    );
 }
 
-/// The key of a holder or a candidate is the name, a slash, and the lease in hexadecimal with its sign.
+/// The key of a holder or a candidate is the name, a slash, and the lease id in signed hexadecimal.
 #[tokio::test]
-async fn etcd_names_keys_so() {
+async fn etcd_derives_lock_and_election_keys_from_the_lease() {
     let Some(etcd) = Etcd::start().await else {
         return;
     };
@@ -370,7 +376,7 @@ async fn etcd_names_keys_so() {
     for (id, key) in [(0x1f, "/1f"), (-0x22, "/-22")] {
         let request = pb::LeaseGrantRequest { ttl: 60, id };
         leases.lease_grant(request).await.expect("a lease");
-        // Who holds a lock gets it again.
+        // The holder of a lock can acquire it again.
         for _ in 0..2 {
             let name = format!("l{id}");
             let request = lock::LockRequest {
@@ -380,7 +386,7 @@ async fn etcd_names_keys_so() {
             let answer = locks.lock(request).await.expect("a lock").into_inner();
             assert_eq!(answer.key, format!("{name}{key}"));
         }
-        // Who leads does so still, with another value.
+        // A leader that campaigns again stays the leader, with the new value.
         let mut revisions = Vec::new();
         for value in ["a", "b"] {
             let name = format!("e{id}");
@@ -404,7 +410,7 @@ async fn etcd_names_keys_so() {
         }
         assert_eq!(revisions[0], revisions[1]);
     }
-    // Who brings no lease is given one.
+    // A request without a lease gets a new one.
     let request = lock::LockRequest {
         name: "l".into(),
         lease: 0,
@@ -413,7 +419,10 @@ async fn etcd_names_keys_so() {
     let id = std::str::from_utf8(&answer.key[2..]).expect("text");
     let id = i64::from_str_radix(id, 16).expect("a lease");
     let request = pb::LeaseTimeToLiveRequest { id, keys: true };
-    let answer = leases.lease_time_to_live(request).await.expect("an answer");
+    let answer = leases
+        .lease_time_to_live(request)
+        .await
+        .expect("the request succeeds");
     assert_eq!(answer.get_ref().granted_ttl, check::SESSION_TTL_S);
     assert_eq!(answer.get_ref().keys, [answer_key(&answer)]);
 
@@ -429,17 +438,17 @@ async fn leased(etcd: &Etcd, ids: &[i64]) {
     }
 }
 
-/// Waiting for a lock in etcd 3.4 while the lease goes: the caller is told that it holds the lock,
-/// though its key is gone and others hold it. 3.5 has [`Refusal::SessionExpired`] for it.
+/// In etcd 3.4, a waiter whose lease is revoked still acquires the lock, although its key is deleted and another client
+/// holds the lock. Version 3.5 returns [`Refusal::SessionExpired`].
 #[tokio::test]
-async fn etcd_lets_the_dead_hold_locks() {
+async fn etcd_grants_the_lock_to_a_waiter_with_a_revoked_lease() {
     let Some(etcd) = Etcd::start().await else {
         return;
     };
     leased(&etcd, &[1, 2, 3]).await;
     let mut kv = KvClient::new(etcd.channel());
     let held = lock("l", 1).over_grpc(&etcd).await;
-    held.expect("the lock");
+    held.expect("the lock is acquired");
     let waits = |id| {
         let mut locks = LockClient::new(etcd.channel());
         let name = "l".into();
@@ -458,11 +467,11 @@ async fn etcd_lets_the_dead_hold_locks() {
         }
     }
     for call in [revoke(2), unlock("l/1")] {
-        call.over_grpc(&etcd).await.expect("an answer");
+        call.over_grpc(&etcd).await.expect("the request succeeds");
     }
     for waits in waiting {
         let held = waits.await.expect("a task");
-        held.expect("the lock, both of them");
+        held.expect("both waiters acquire the lock");
     }
     let call = pb::RangeRequest {
         key: "l/2".into(),
@@ -472,7 +481,7 @@ async fn etcd_lets_the_dead_hold_locks() {
     assert_eq!(read.get_ref().count, 0);
 }
 
-/// A proclamation writes with the lease it names, whatever the key had.
+/// `Proclaim` writes with the request's lease, regardless of the key's current lease.
 #[tokio::test]
 async fn etcd_proclaims_with_any_lease() {
     let Some(etcd) = Etcd::start().await else {
@@ -494,7 +503,7 @@ async fn etcd_proclaims_with_any_lease() {
         }))
     };
     let none = with(NO_LEASE).over_grpc(&etcd).await;
-    let none = none.expect_err("no lease");
+    let none = none.expect_err("a missing lease is rejected");
     let relayed = Refusal::LeaseNotFound.relayed();
     assert_eq!(
         (none.code(), none.message()),
@@ -507,7 +516,7 @@ async fn etcd_proclaims_with_any_lease() {
         let now = answer.into_inner().kv.expect("a value").lease;
         assert!(now == lease || (lease == 0 && now > 2), "{lease} {now}");
     }
-    // Of no lease, the key is the leader's still.
+    // `Resign` ignores the lease, so a missing one still identifies the leader's key.
     let resigned = resign(Some(LeaderKey {
         lease: NO_LEASE,
         ..leader.clone()

@@ -1,4 +1,4 @@
-//! The gateway in front of an etcd, beside etcd's own.
+//! Compares this gateway, in front of an etcd, with etcd's own gateway.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use caucus_etcd::real::Etcd;
 use proxy::Proxy;
 
 use crate::proxy;
-/// A gateway on a port of its own.
+/// A gateway on its own port.
 struct Gateway {
     address: SocketAddr,
     task: AbortHandle,
@@ -28,14 +28,14 @@ struct Gateway {
 impl Gateway {
     async fn start(proxy: Proxy) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let address = listener.local_addr().expect("an address");
+        let address = listener.local_addr().expect("the listener has an address");
         let router = gateway::router(Arc::new(proxy));
         let serve = async move { axum::serve(listener, router).await };
         let task = tokio::spawn(serve).abort_handle();
         Self { address, task }
     }
 
-    /// With nothing behind it.
+    /// Starts a gateway without a backend.
     async fn alone() -> Self {
         Self::start(Proxy::new(
             &Endpoint::from_static("http://127.0.0.1:1").connect_lazy(),
@@ -73,7 +73,7 @@ impl Asker {
             .0
             .request(request)
             .await
-            .expect("an answer")
+            .expect("the request succeeds")
             .into_parts();
         let kind = head.headers["content-type"]
             .to_str()
@@ -85,8 +85,8 @@ impl Asker {
     }
 }
 
-/// Headers differ by what the clusters did meanwhile; nested ones are left. Errors among lines have a `code` only
-/// since 3.6.
+/// Parses a response and removes the top-level header, which depends on concurrent activity. Also removes `code` from
+/// stream errors, which have it only since etcd 3.6.
 fn without_header(text: &str) -> Result<Value, String> {
     let mut value: Value = serde_json::from_str(text).map_err(|_| text.to_owned())?;
     if let Some(fields) = value.as_object_mut() {
@@ -97,8 +97,8 @@ fn without_header(text: &str) -> Result<Value, String> {
     Ok(value)
 }
 
-/// The answer of the 3.4 beside us, as 3.6 says it: this gateway is of that version, and only keeps the field
-/// `error`.
+/// Converts a response of the local etcd 3.4 to the form of 3.6. This gateway matches 3.6, except that it keeps the
+/// `error` field.
 fn as_since((status, kind, text): (StatusCode, String, String)) -> (StatusCode, String, String) {
     let new = |status, code, message| {
         let body = json!({"error": message, "message": message, "code": code});
@@ -114,7 +114,7 @@ fn as_since((status, kind, text): (StatusCode, String, String)) -> (StatusCode, 
     }
 }
 
-/// In this order; what changes something does so for both, and can be asked twice.
+/// The requests, in execution order. Both gateways share one store, so each request must be safe to send twice.
 const ASKED: &[(&str, &str)] = &[
     ("kv/put", r#"{"key": "YQ==", "value": "Yg=="}"#),
     (
@@ -168,7 +168,7 @@ const ASKED: &[(&str, &str)] = &[
     ("kv/range/", "{}"),
 ];
 
-/// Of leases, locks, elections and watches.
+/// The lease, lock, election and watch requests.
 const COORDINATION: &[(&str, &str)] = &[
     ("lease/grant", r#"{"TTL": "9000000001"}"#),
     ("lease/grant", r#"{"ID": "7", "TTL": "9000000001"}"#),
@@ -207,7 +207,7 @@ const COORDINATION: &[(&str, &str)] = &[
 ];
 
 #[tokio::test]
-async fn etcd_answers_the_same() {
+async fn responses_match_etcds_gateway() {
     let Some(etcd) = Etcd::start().await else {
         return;
     };
@@ -236,7 +236,7 @@ async fn etcd_answers_the_same() {
 }
 
 #[tokio::test]
-async fn unreadable_requests_are_refused_in_json() {
+async fn malformed_requests_get_a_json_error() {
     let gateway = Gateway::alone().await;
     let address = gateway.address.to_string();
     let asker = Asker::new();
@@ -263,7 +263,7 @@ async fn unreadable_requests_are_refused_in_json() {
 }
 
 #[tokio::test]
-async fn too_large_requests_are_not_read() {
+async fn oversized_requests_are_rejected() {
     let gateway = Gateway::alone().await;
     let large = format!(
         r#"{{"key": "YQ==", "value": "{}"}}"#,
@@ -280,7 +280,7 @@ async fn too_large_requests_are_not_read() {
 }
 
 #[tokio::test]
-async fn a_snapshot_is_lines() {
+async fn snapshot_streams_as_json_lines() {
     let Some(etcd) = Etcd::start().await else {
         return;
     };

@@ -1,4 +1,4 @@
-//! Messages are written as JSON the way etcd's gateway writes them.
+//! Tests that the JSON encoding of messages matches etcd's gateway.
 
 use bytes::Bytes;
 use caucus_etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -41,7 +41,7 @@ fn names_numbers_and_bytes() {
 }
 
 #[test]
-fn capitals_are_kept() {
+fn field_name_case_is_preserved() {
     let member = Member {
         id: 5,
         peer_ur_ls: vec!["http://a".to_owned()],
@@ -60,7 +60,7 @@ fn capitals_are_kept() {
 }
 
 #[test]
-fn both_spellings_are_read_and_strange_fields_are_not() {
+fn both_name_styles_parse_and_unknown_fields_are_ignored() {
     let snake =
         json!({"key": "YQ==", "range_end": "AA==", "sort_order": "DESCEND", "sort_target": 2});
     let camel =

@@ -1,5 +1,5 @@
-//! etcd's API, held against a real etcd where there is one. One program for all of it: each would be compiled and linked with
-//! the whole of the API.
+//! Tests the etcd API, against a real etcd if one is installed. All tests share one binary, because each binary would
+//! compile and link the whole API.
 
 mod checks;
 mod coordination;

@@ -1,4 +1,4 @@
-//! The script tells servers that agree from servers that don't.
+//! Tests that the script distinguishes equivalent servers from diverging ones.
 
 use caucus_etcd::etcdserverpb::PutRequest;
 use caucus_etcd::etcdserverpb::kv_client::KvClient;
@@ -15,7 +15,7 @@ async fn two_etcds_agree() {
         let (Some(one), Some(other)) = (Etcd::start().await, Etcd::start().await) else {
             return;
         };
-        // The other's revisions begin elsewhere.
+        // Give the second server a different starting revision.
         let mut client = KvClient::new(other.channel());
         for _ in 0..3 {
             client.put(put("elsewhere")).await.expect("a put");
@@ -35,7 +35,7 @@ async fn two_etcds_agree() {
     covers_much(&transcripts);
 }
 
-/// A script whose steps mostly fail would prove little.
+/// Checks the script's coverage. A script whose steps mostly fail would prove little.
 fn covers_much(transcripts: &[script::Transcript]) {
     let entries = || {
         transcripts
@@ -45,9 +45,9 @@ fn covers_much(transcripts: &[script::Transcript]) {
     let answers = || entries().map(|entry| &entry.answer);
     let good = answers().filter(|answer| answer.starts_with('{')).count();
     let steps = entries().count();
-    assert!(good * 3 > steps * 2, "{good} good answers");
+    assert!(good * 3 > steps * 2, "only {good} successful responses");
     let seen = answers().filter(|answer| answer.contains("kvs"));
-    assert!(seen.count() * 6 > steps, "hardly any reads find something");
+    assert!(seen.count() * 6 > steps, "too few reads return keys");
     for part in [
         "prev_kv",
         "prev_kvs",
@@ -71,7 +71,7 @@ fn covers_much(transcripts: &[script::Transcript]) {
 }
 
 #[tokio::test]
-async fn a_key_too_many_is_found() {
+async fn extra_key_is_detected() {
     let (Some(one), Some(other)) = (Etcd::start().await, Etcd::start().await) else {
         return;
     };

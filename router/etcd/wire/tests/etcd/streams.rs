@@ -1,4 +1,4 @@
-//! Calls of the gateway with many messages: what is said while a body is open, and after its end.
+//! Tests the gateway's streaming calls, while the request body is open and after it has ended.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use proxy::Proxy;
 use crate::fake;
 use crate::proxy;
 
-/// Nothing here takes this long but what doesn't come at all.
+/// A timeout that only a hung test reaches.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 const CREATE: &str = r#"{"create_request": {"watch_id": "1"}}"#;
@@ -49,7 +49,10 @@ impl Gateway {
 
     async fn over(router: Router, seen: UnboundedReceiver<Seen>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let address = listener.local_addr().expect("an address").to_string();
+        let address = listener
+            .local_addr()
+            .expect("the listener has an address")
+            .to_string();
         let serve = async move { axum::serve(listener, router).await };
         let task = tokio::spawn(serve).abort_handle();
         Self {
@@ -65,7 +68,10 @@ impl Gateway {
 
     async fn sees(&mut self, expected: Seen) {
         let seen = timeout(PATIENCE, self.seen.recv()).await;
-        assert_eq!(seen.expect("seen in time"), Some(expected));
+        assert_eq!(
+            seen.expect("timed out waiting for the fake server"),
+            Some(expected)
+        );
     }
 }
 
@@ -79,7 +85,9 @@ async fn post(address: &str, path: &str, body: Body) -> Answer {
     let client: Client<HttpConnector, Body> = Client::builder(TokioExecutor::new()).build_http();
     let request = http::Request::post(format!("http://{address}{path}")).body(body);
     let asked = client.request(request.expect("a request"));
-    let answer = timeout(PATIENCE, asked).await.expect("a head in time");
+    let answer = timeout(PATIENCE, asked)
+        .await
+        .expect("timed out waiting for the response headers");
     let (head, body) = answer.expect("a head").into_parts();
     assert_eq!(head.headers["content-type"], "application/json");
     Answer {
@@ -96,7 +104,7 @@ struct Answer {
 }
 
 impl Answer {
-    /// The next line without its header; none at the end.
+    /// Returns the next line without its `header` field, or `None` at the end of the body.
     async fn line(&mut self) -> Option<Value> {
         loop {
             if let Some(end) = self.text.iter().position(|&byte| byte == b'\n') {
@@ -104,8 +112,8 @@ impl Answer {
                 return Some(without_header(&line));
             }
             let frame = timeout(PATIENCE, self.body.frame()).await;
-            let Some(frame) = frame.expect("a line in time") else {
-                // etcd ends a line that is an error with the end of the body.
+            let Some(frame) = frame.expect("timed out waiting for a line") else {
+                // etcd does not terminate an error line with a newline.
                 let rest = std::mem::take(&mut self.text);
                 return (!rest.is_empty()).then(|| without_header(&rest));
             };
@@ -132,7 +140,7 @@ fn without_header(line: &[u8]) -> Value {
     line
 }
 
-/// A body that is written to as the test goes on; dropped, it ends.
+/// Returns a body that the test writes incrementally. Dropping the sender ends the body.
 fn open_body() -> (UnboundedSender<Result<Bytes, Infallible>>, Body) {
     let (sender, parts) = unbounded();
     (sender, Body::from_stream(parts))
@@ -146,7 +154,7 @@ fn created(id: i64) -> Option<Value> {
     Some(json!({"result": {"watch_id": id.to_string(), "created": true}}))
 }
 
-/// The fake's answer when the requests have ended.
+/// The fake server's response to the end of the request stream.
 fn event() -> Option<Value> {
     Some(json!({"result": {"events": [{}]}}))
 }
@@ -170,7 +178,7 @@ fn large_create(bytes: usize) -> String {
 }
 
 #[tokio::test]
-async fn answers_come_while_the_body_is_open() {
+async fn responses_arrive_while_the_body_is_open() {
     let mut gateway = Gateway::start().await;
     let (sender, body) = open_body();
     send(&sender, CREATE);
@@ -213,7 +221,7 @@ async fn one_body_holds_several_messages() {
 }
 
 #[tokio::test]
-async fn a_body_may_come_in_any_parts() {
+async fn body_may_be_split_at_any_byte() {
     let gateway = Gateway::start().await;
     let (sender, body) = open_body();
     let text = format!(r#"{CREATE}null{{"create_request":{{"watch_id":3,"x":"\"}}é"}}}}"#);
@@ -255,7 +263,7 @@ async fn an_error_is_the_last_line() {
     assert_eq!(answer.line().await, Some(error.clone()));
     assert_eq!(answer.line().await, None);
     gateway.sees(Seen::Dropped).await;
-    // As the first, it has the status too.
+    // An error on the first line also sets the HTTP status.
     let mut answer = gateway.post("/v3/watch", refused).await;
     assert_eq!(answer.status, 503);
     assert_eq!(answer.lines(2).await, [error]);
@@ -273,12 +281,13 @@ async fn an_error_is_the_last_line() {
 }
 
 #[tokio::test]
-async fn a_too_large_message_ends_the_stream() {
+async fn oversized_message_ends_the_stream() {
     let gateway = Gateway::start().await;
-    // Read, and found to be too large; its key has a tag and a length in a message that has them too.
+    // This message is parsed and then found too large. The size includes the tags and lengths of the key and of its
+    // enclosing message.
     let found = too_large("2359306 vs. ");
-    // Not read: no end of it in as much as there may be. Its last byte is the one too many, as who still
-    // sends when the connection is closed may not see why.
+    // This message is not parsed, because it does not end within the limit. It exceeds the limit by exactly one byte,
+    // because a client that is still sending when the connection closes may miss the error.
     let endless = too_large("max ");
     let mut cut = large_create(gateway::MAX_MESSAGE_BYTES * 2);
     cut.truncate(gateway::MAX_MESSAGE_BYTES / 3 * 4 + MESSAGE_OVERHEAD_BYTES + 1);
@@ -297,10 +306,10 @@ async fn a_too_large_message_ends_the_stream() {
 }
 
 #[tokio::test]
-async fn an_unreadable_message_is_an_error_at_first_and_later_the_end() {
+async fn malformed_message_fails_the_call_if_first_and_otherwise_ends_the_requests() {
     let gateway = Gateway::start().await;
     for bad in ["x", "}", "5 ", "[]", r#""a""#, r#"{"create_request": 5}"#] {
-        // Said at once, not when the body has ended.
+        // The error is returned immediately, before the body ends.
         let (sender, body) = open_body();
         send(&sender, bad);
         let mut answer = gateway.post("/v3/watch", body).await;
@@ -318,7 +327,7 @@ async fn an_unreadable_message_is_an_error_at_first_and_later_the_end() {
 }
 
 #[tokio::test]
-async fn a_client_may_leave_before_the_first_answer() {
+async fn client_may_disconnect_before_the_first_response() {
     let mut gateway = Gateway::start().await;
     for ended in [false, true] {
         let (sender, body) = open_body();
@@ -333,7 +342,7 @@ async fn a_client_may_leave_before_the_first_answer() {
     }
 }
 
-/// Requests, the lines of their answers, and whether these end then.
+/// The path, the request body, the number of response lines, and whether the response then ends.
 const ASKED: [(&str, &str, usize, bool); 11] = [
     (
         "watch",
@@ -379,7 +388,7 @@ const ASKED: [(&str, &str, usize, bool); 11] = [
 ];
 
 #[tokio::test]
-async fn etcd_answers_the_same() {
+async fn streams_match_etcds_gateway() {
     let Some(etcd) = Etcd::start().await else {
         return;
     };

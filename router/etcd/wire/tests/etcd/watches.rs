@@ -1,4 +1,4 @@
-//! Watches: what etcd answers to requests, none of which is an error of the stream.
+//! Records etcd's responses to watch requests. None of the requests fails the stream.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use tonic::Streaming;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The revision the table's compaction leaves.
+/// The revision to which the test compacts.
 const COMPACTED: i64 = 4;
 
 struct Case {
@@ -113,17 +113,21 @@ fn ranges() -> Vec<Case> {
         case("a key", vec![range("b", "")], vec![created(0)]),
         case("a range", vec![range("b", "c")], vec![created(0)]),
         case(
-            "all from a key on",
+            "an unbounded range",
             vec![range("b", "\0")],
             vec![created(0)],
         ),
         case("no key", vec![range("", "")], vec![created(0)]),
         case("all keys", vec![range("", "\0")], vec![created(0)]),
-        case("all before one", vec![range("", "b")], vec![created(0)]),
-        case("from a key to it", vec![range("b", "b")], vec![empty()]),
+        case(
+            "all keys before a key",
+            vec![range("", "b")],
+            vec![created(0)],
+        ),
+        case("start equals end", vec![range("b", "b")], vec![empty()]),
         case("backwards", vec![range("b", "a")], vec![empty()]),
         case(
-            "the stream goes on, and no id is used up",
+            "the stream continues, and no id is consumed",
             vec![range("b", "a"), range("a", "b")],
             vec![empty(), created(0)],
         ),
@@ -139,13 +143,13 @@ fn ids() -> Vec<Case> {
             vec![created(0), created(1), created(2)],
         ),
         case(
-            "it leaves out what is taken",
+            "automatic ids skip those in use",
             vec![with_id(1), with_id(0), with_id(0)],
             vec![created(1), created(0), created(2)],
         ),
-        case("below zero", vec![with_id(-2)], vec![created(-2)]),
+        case("a negative id", vec![with_id(-2)], vec![created(-2)]),
         case(
-            "that of no watch",
+            "the id NO_WATCH",
             vec![with_id(NO_WATCH)],
             vec![created(NO_WATCH)],
         ),
@@ -160,7 +164,7 @@ fn ids() -> Vec<Case> {
             vec![created(5), canceled(5), created(5)],
         ),
         case(
-            "a cancelled one of etcd's choice isn't chosen again",
+            "automatic ids are not reused after cancellation",
             vec![with_id(0), cancel(0), with_id(0)],
             vec![created(0), canceled(0), created(1)],
         ),
@@ -170,7 +174,7 @@ fn ids() -> Vec<Case> {
 fn others() -> Vec<Case> {
     vec![
         case(
-            "a later revision",
+            "a future revision",
             vec![from(1000), progress()],
             vec![created(0), progressed()],
         ),
@@ -180,18 +184,22 @@ fn others() -> Vec<Case> {
             vec![created(0), compacted()],
         ),
         case(
-            "one below zero",
+            "a negative revision",
             vec![from(-1)],
             vec![created(0), compacted()],
         ),
         case(
-            "the one compacted to",
+            "the compaction revision itself",
             vec![from(COMPACTED)],
             vec![created(0)],
         ),
-        case("progress of nothing", vec![progress()], vec![progressed()]),
         case(
-            "what isn't there has no cancellation",
+            "progress without a watch",
+            vec![progress()],
+            vec![progressed()],
+        ),
+        case(
+            "cancelling an unknown watch has no response",
             vec![cancel(9), progress()],
             vec![progressed()],
         ),
@@ -202,7 +210,7 @@ fn cases() -> Vec<Case> {
     [ranges(), ids(), others()].into_iter().flatten().collect()
 }
 
-/// The requests, and then no end of them.
+/// Sends the requests and keeps the request stream open, unless `ended` is set.
 async fn watch(etcd: &Etcd, requests: Vec<RequestUnion>, ended: bool) -> Streaming<WatchResponse> {
     let requests = requests.into_iter().map(|request| pb::WatchRequest {
         request_union: Some(request),
@@ -219,7 +227,7 @@ async fn watch(etcd: &Etcd, requests: Vec<RequestUnion>, ended: bool) -> Streami
 
 async fn next(answers: &mut Streaming<WatchResponse>, what: &str) -> WatchResponse {
     let answer = timeout(PATIENCE, answers.message()).await;
-    let answer = answer.unwrap_or_else(|_| panic!("{what}: no answer"));
+    let answer = answer.unwrap_or_else(|_| panic!("{what}: no response"));
     let mut answer = answer.expect(what).expect(what);
     assert!(answer.header.take().is_some(), "{what}");
     answer
@@ -235,7 +243,7 @@ async fn put(etcd: &Etcd, key: &'static str) {
 }
 
 #[test]
-fn the_checks_know() {
+fn validation_rejects_the_same_empty_ranges() {
     for case in cases() {
         let checked = case.requests.iter().filter_map(|request| match request {
             RequestUnion::CreateRequest(create) => check::watch(create).err(),
@@ -250,7 +258,7 @@ fn the_checks_know() {
 }
 
 #[tokio::test]
-async fn etcd_answers_so() {
+async fn etcd_watch_responses_match_expectations() {
     let Some(etcd) = Etcd::start().await else {
         return;
     };
@@ -277,7 +285,7 @@ async fn etcd_answers_so() {
 }
 
 #[tokio::test]
-async fn a_watch_outlives_its_requests() {
+async fn watch_outlives_its_request_stream() {
     let Some(etcd) = Etcd::start().await else {
         return;
     };

@@ -1,4 +1,4 @@
-//! An HTTP client that stays on one connection and would notice its loss.
+//! An HTTP client that uses a single connection and fails if it is closed.
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, StatusCode};
@@ -36,7 +36,7 @@ impl Client {
         Client::Two(sender)
     }
 
-    /// Sends a request; `headers` are lines `name: value`.
+    /// Sends a request. Each header is a `name: value` line.
     pub async fn send(
         &mut self,
         method: &str,
@@ -93,7 +93,7 @@ impl Answer {
         self.headers.get(name).map(|value| value.to_str().unwrap())
     }
 
-    /// Checks status and code of a problem, and that it is a whole one.
+    /// Asserts that the response is a well-formed problem with this status and code.
     #[track_caller]
     pub fn is_problem(&self, status: u16, code: &str) -> Value {
         let problem = self.json();

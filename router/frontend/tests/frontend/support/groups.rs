@@ -1,4 +1,4 @@
-//! All data groups in memory, with the ways in which a test wants them to fail.
+//! In-memory data groups with scripted failures.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -15,7 +15,7 @@ use caucus_api::{
 use caucus_ring::{ClusterMap, VnodeSet};
 use prost::Message;
 
-/// Keys that one transaction deletes; real groups take more.
+/// The maximum number of keys that one transaction deletes. Real groups allow more.
 pub const REMOVED_MAX: usize = 100;
 
 pub struct MemoryGroups {
@@ -30,9 +30,9 @@ struct State {
     /// The highest revision that each group has applied.
     applied: HashMap<u32, u64>,
     done: HashMap<(u64, u64), Outcome>,
-    /// The answers to the next requests in place of others; `None`: never.
+    /// The scripted failures of the next requests. `None` means no response.
     script: VecDeque<Option<Failure>>,
-    /// The replies that are never given.
+    /// The reply handles of requests that never get a response.
     silenced: Vec<ReplyTo>,
     ids: Vec<RequestId>,
     at_least: u64,
@@ -47,22 +47,22 @@ impl MemoryGroups {
         }
     }
 
-    /// The next requests fail so, each once; `None` is no answer at all.
+    /// Makes the next requests fail, one per item. `None` means no response.
     pub fn fail(&self, failures: impl IntoIterator<Item = Option<Failure>>) {
         self.state.lock().unwrap().script.extend(failures);
     }
 
-    /// The ids of all writes that arrived, retries included.
+    /// Returns the IDs of all received writes, including retries.
     pub fn ids(&self) -> Vec<RequestId> {
         self.state.lock().unwrap().ids.clone()
     }
 
-    /// The `at_least` of the last request.
+    /// Returns the `at_least` of the last request.
     pub fn at_least(&self) -> u64 {
         self.state.lock().unwrap().at_least
     }
 
-    /// The number of groups that hold keys.
+    /// Returns the number of groups that hold keys.
     pub fn groups_in_use(&self) -> usize {
         let state = self.state.lock().unwrap();
         let used = state.groups.values().filter(|keys| !keys.is_empty());
@@ -80,12 +80,18 @@ impl MemoryGroups {
                         None => not_here(),
                     };
                 }
-                assert_eq!(owner.0, request.group, "sent to the owner");
+                assert_eq!(
+                    owner.0, request.group,
+                    "the request must go to the key's owner"
+                );
                 ReplyBody::Outcome(state.write(request.group, write))
             }
             Some(RequestBody::Get(get)) => {
                 let (_, owner) = self.map.locate(&get.key);
-                assert_eq!(owner.0, request.group, "sent to the owner");
+                assert_eq!(
+                    owner.0, request.group,
+                    "the request must go to the key's owner"
+                );
                 let keys = state.groups.entry(request.group).or_default();
                 let mut record = keys.get(&get.key).cloned();
                 if let (true, Some(record)) = (get.head, &mut record) {
@@ -175,7 +181,7 @@ fn fold(list: &List, key: &Bytes, record: &Record) -> Item {
     }
 }
 
-/// The range that a transaction deletes, if it does nothing else.
+/// Returns the range deletion of a transaction that has no other operation.
 fn removal(txn: &Txn) -> Option<&Remove> {
     match &txn.then[..] {
         [only] => match &only.operation {
@@ -187,7 +193,7 @@ fn removal(txn: &Txn) -> Option<&Remove> {
 }
 
 fn not_here() -> ReplyBody {
-    let why = "these groups have keys, and delete ranges of them".to_owned();
+    let why = "the mock groups support only key operations and range deletions".to_owned();
     ReplyBody::Error(Failure::Invalid(why).into())
 }
 
@@ -273,7 +279,7 @@ impl State {
             | WriteAction::Abort(_)
             | WriteAction::Forget(_)
             | WriteAction::Own(_)
-            | WriteAction::Take(_) => panic!("not sent by these tests"),
+            | WriteAction::Take(_) => panic!("these tests do not send this action"),
         }
         self.done.insert((id.session, id.sequence), outcome);
         outcome
@@ -309,7 +315,7 @@ impl Groups for MemoryGroups {
             None => self.answer(&mut state, &request),
             Some(Some(failure)) => {
                 if failure.is_unknown() {
-                    // The worst case: it was applied, and only the answer is lost.
+                    // Simulate the worst case: the write is applied and only the response is lost.
                     self.answer(&mut state, &request);
                 }
                 ReplyBody::Error(failure.into())
@@ -336,7 +342,7 @@ impl Groups for MemoryGroups {
 }
 
 impl MemoryGroups {
-    /// The session's progress, as the groups were told.
+    /// Returns the session progress that the groups last received.
     pub fn finished_below(&self) -> u64 {
         self.state.lock().unwrap().progress
     }

@@ -1,6 +1,6 @@
-//! A whole front door over groups that live in memory, and a client that keeps its connection.
+//! An HTTP test server over in-memory groups, and a client with a persistent connection.
 
-// More than the tests use now.
+// The tests do not use every helper.
 #![allow(dead_code, unreachable_pub)]
 
 pub mod client;
@@ -63,7 +63,7 @@ impl NodeFacts for NoFacts {
     }
 }
 
-/// Groups `1..=GROUPS`, all on one node, vnodes dealt out in turn.
+/// Returns a map with groups `1..=GROUPS` on one node and vnodes assigned round-robin.
 pub fn map(epoch: u64) -> Arc<ClusterMap> {
     let group = |id: u32| Group {
         id: GroupId(id),
@@ -108,7 +108,7 @@ fn router(options: RouterOptions, groups: &Arc<MemoryGroups>, maps: &Maps) -> Ro
 }
 
 impl Door {
-    /// With a map and all groups at work.
+    /// Starts a server with a cluster map and healthy groups.
     pub async fn open() -> Door {
         let door = Door::without_map(RouterOptions::default(), HttpOptions::default()).await;
         door.maps.publish(map(1));
@@ -145,7 +145,7 @@ impl Door {
         }
     }
 
-    /// A router of the same groups that has seen nothing yet.
+    /// Returns another router for the same groups, which has observed no revision yet.
     pub fn fresh_router(&self) -> Router {
         router(RouterOptions::default(), &self.groups, &self.maps)
     }
@@ -162,10 +162,13 @@ impl Door {
         &self.addr
     }
 
-    /// Ends the server and waits for its last connection.
+    /// Stops the server and waits for its last connection to close.
     pub async fn close(self) {
         self.stop.cancel();
         let ended = tokio::time::timeout(Duration::from_secs(20), self.task);
-        ended.await.expect("it ends").unwrap();
+        ended
+            .await
+            .expect("the server did not shut down in time")
+            .unwrap();
     }
 }

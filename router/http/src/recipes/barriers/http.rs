@@ -1,6 +1,8 @@
-//! `/v1/barriers/{name}`: `PUT` closes it, `DELETE` opens it, `POST …/wait {"wait"}` is answered when it is open.
-//! A double one: `POST …/enter {"parties", "ttl", "wait"}` is answered when so many have entered, with what `POST
-//! …/leave` takes back, which is answered when all have left. `GET` shows how it stands.
+//! The HTTP API of barriers, at `/v1/barriers/{name}`. `GET` returns the status.
+//!
+//! For a single barrier, `PUT` closes it, `DELETE` opens it, and `POST …/wait {"wait"}` blocks until it is open. For a
+//! double barrier, `POST …/enter {"parties", "ttl", "wait"}` blocks until enough parties have entered. `POST …/leave`
+//! takes the returned key and token, and blocks until all parties have left.
 
 use bytes::Bytes;
 use caucus_recipes::barriers::{self, Error, PARTIES_MAX};
@@ -13,14 +15,14 @@ use crate::openapi::{self, Operation, fields};
 use crate::problem::{Code, Problem, invalid};
 use crate::reply::{self, Answer};
 
-/// Without a word about it.
+/// The default TTL in seconds.
 const TTL_S_DEFAULT: i64 = 30;
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "BarrierWait")]
 struct WaitBody {
-    /// Seconds, an hour if it is missing.
+    /// The maximum wait in seconds. Defaults to one hour.
     #[serde(default)]
     wait: Option<f64>,
 }
@@ -29,9 +31,9 @@ struct WaitBody {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "BarrierEnter")]
 struct EnterBody {
-    /// It opens when so many have entered.
+    /// The number of parties that must enter before the barrier opens.
     parties: usize,
-    /// Seconds that the caller stays in it without a keepalive of the lease.
+    /// The TTL of the party's lease in seconds.
     #[serde(default)]
     ttl: Option<i64>,
     #[serde(default)]
@@ -58,21 +60,21 @@ pub(crate) fn operations() -> Vec<Operation> {
     let leave = "/v1/barriers/{barrier}/leave";
     let late = &[Code::NotAcquired];
     let operations = [
-        openapi::get("get_barrier", BARRIER, "How a barrier stands").gives(200, status),
+        openapi::get("get_barrier", BARRIER, "Returns the status of a barrier").gives(200, status),
         openapi::put("close_barrier", BARRIER, "Closes a barrier")
             .named()
             .done(),
         openapi::delete("open_barrier", BARRIER, "Opens a barrier")
             .named()
             .done(),
-        openapi::post("await_barrier", wait, "Answered when the barrier is open")
+        openapi::post("await_barrier", wait, "Waits until a barrier is open")
             .takes::<WaitBody>()
             .gives(200, fields().booleans("open"))
             .fails(late),
         openapi::post(
             "enter_barrier",
             enter,
-            "Answered when so many parties have entered",
+            "Enters a double barrier and waits for the other parties",
         )
         .takes::<EnterBody>()
         .example(serde_json::json!({ "parties": 1, "ttl": 60 }))
@@ -83,7 +85,7 @@ pub(crate) fn operations() -> Vec<Operation> {
         openapi::post(
             "leave_barrier",
             leave,
-            "Answered when all parties have left",
+            "Leaves a double barrier and waits until all parties have left",
         )
         .takes::<LeaveBody>()
         .gives(200, fields().booleans("left"))
@@ -94,7 +96,7 @@ pub(crate) fn operations() -> Vec<Operation> {
     operations.map(|it| it.query(TIMEOUT)).collect()
 }
 
-/// Until when to wait; without a word as long as may be.
+/// Returns the end of a wait, which defaults to the maximum.
 fn until(wait_s: Option<f64>) -> Result<Instant, Problem> {
     Ok(Instant::now() + wait(wait_s.unwrap_or(WAIT_S_MAX))?)
 }
@@ -141,7 +143,7 @@ async fn enter(mut call: Call<'_>, barrier: &str) -> Result<Answer, Problem> {
     let name = call.idempotency_key(&body)?;
     if !(1..=PARTIES_MAX).contains(&asked.parties) {
         return Err(invalid(format!(
-            "`parties` is a number from 1 to {PARTIES_MAX}"
+            "`parties` must be a number from 1 to {PARTIES_MAX}"
         )));
     }
     let party = (asked.parties, ttl(asked.ttl.unwrap_or(TTL_S_DEFAULT))?);

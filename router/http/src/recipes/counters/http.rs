@@ -1,5 +1,5 @@
-//! `/v1/counters/{name}`: `GET`, `PUT {"value"}`, `DELETE`; `POST …/add {"by"}` answers the value after it,
-//! `POST …/next {"count"}` takes numbers of a sequence and answers the first and the last of them.
+//! The HTTP API of counters, at `/v1/counters/{name}`: `GET`, `PUT {"value"}` and `DELETE`. `POST …/add {"by"}` returns
+//! the new value. `POST …/next {"count"}` allocates sequence numbers and returns the first and the last.
 
 use caucus_recipes::counters::{self, Count, Error};
 use http::{Method, Response, StatusCode};
@@ -11,7 +11,7 @@ use crate::openapi::{self, Operation, fields, integer};
 use crate::problem::{Code, Problem};
 use crate::reply::{self, Answer};
 
-/// Numbers of a sequence that one call can take.
+/// The maximum number of sequence numbers per request.
 const BLOCK_MAX: i64 = 1 << 32;
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
@@ -25,7 +25,7 @@ struct SetBody {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "CounterAdd")]
 struct AddBody {
-    /// 1 if it is missing.
+    /// The amount to add. Defaults to 1.
     #[serde(default)]
     by: Option<i64>,
 }
@@ -34,7 +34,7 @@ struct AddBody {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "CounterNext")]
 struct NextBody {
-    /// How many numbers, 1 if it is missing.
+    /// The number of sequence numbers to allocate. Defaults to 1.
     #[serde(default)]
     count: Option<i64>,
 }
@@ -50,23 +50,31 @@ pub(crate) fn operations() -> Vec<Operation> {
     };
     let block = fields().has("first last", integer()).numbers("revision");
     let operations = [
-        openapi::get("get_counter", COUNTER, "The value; 0 if it was never set")
-            .gives(200, value()),
-        openapi::put("set_counter", COUNTER, "Sets the value")
+        openapi::get(
+            "get_counter",
+            COUNTER,
+            "Returns a counter's value, or 0 if it was never set",
+        )
+        .gives(200, value()),
+        openapi::put("set_counter", COUNTER, "Sets a counter's value")
             .takes::<SetBody>()
             .named()
             .gives(200, value()),
         openapi::delete("delete_counter", COUNTER, "Removes a counter")
             .named()
             .done(),
-        openapi::post("add_to_counter", add, "Adds, and answers the new value")
-            .takes::<AddBody>()
-            .named()
-            .gives(200, value()),
+        openapi::post(
+            "add_to_counter",
+            add,
+            "Adds to a counter and returns the new value",
+        )
+        .takes::<AddBody>()
+        .named()
+        .gives(200, value()),
         openapi::post(
             "next_of_counter",
             next,
-            "Takes the next number of a sequence, or a block",
+            "Allocates the next number or block of a sequence",
         )
         .takes::<NextBody>()
         .named()
@@ -130,13 +138,13 @@ async fn next(mut call: Call<'_>, counter: &str, deadline: Instant) -> Result<An
     if !(1..=BLOCK_MAX).contains(&taken) {
         return Err(Problem::new(
             Code::InvalidRequest,
-            format!("`count` is a number from 1 to {BLOCK_MAX}"),
+            format!("`count` must be a number from 1 to {BLOCK_MAX}"),
         ));
     }
     let name = call.idempotency_key(&body)?;
     let count = counters::add(call.router, counter, taken, name, deadline).await?;
     Ok(answer(&count, |object| {
-        // What was added fits, so this does.
+        // The addition did not overflow, so this cannot either.
         object.integer("first", count.value - (taken - 1));
         object.integer("last", count.value);
     }))

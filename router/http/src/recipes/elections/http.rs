@@ -1,7 +1,9 @@
-//! `/v1/elections/{name}`: `GET` shows the candidates, `GET …/leader` who leads. `POST …/campaign {"ttl",
-//! "wait", "value", "lease"}` answers `{"key", "token", "lease", …}` to who leads, and waits for that as long as it
-//! may; `POST …/proclaim` (with `"value"`) and `POST …/resign` take that back. `GET …/observe` is a stream of
-//! who leads, as server-sent events or lines of JSON. `GET /v1/elections` lists those with candidates.
+//! The HTTP API of elections, at `/v1/elections/{name}`.
+//!
+//! `GET` lists the candidates, and `GET …/leader` returns the leader. `POST …/campaign {"ttl", "wait", "value",
+//! "lease"}` waits for leadership and returns `{"key", "token", "lease", …}`. `POST
+//! …/proclaim` (with `"value"`) and `POST …/resign` take that key and token. `GET …/observe` streams leader changes as
+//! server-sent events or NDJSON. `GET /v1/elections` lists the elections that have candidates.
 
 use bytes::Bytes;
 use caucus_api::shard::Put;
@@ -20,28 +22,28 @@ use crate::recipes::listing;
 use crate::reply::{self, Answer};
 use crate::{body, media, value};
 
-/// Without a word about it.
+/// The default TTL in seconds.
 const TTL_S_DEFAULT: i64 = 10;
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Campaign")]
 struct CampaignBody<'a> {
-    /// Seconds that it leads without a keepalive of its lease, 10 if it is missing.
+    /// The TTL of the candidate's lease in seconds. Defaults to 10.
     #[serde(default)]
     ttl: Option<i64>,
-    /// Seconds to wait, an hour if it is missing.
+    /// The maximum wait in seconds. Defaults to one hour.
     #[serde(default)]
     wait: Option<f64>,
-    /// What others see.
+    /// The candidate's value, which observers see.
     #[serde(borrow, default)]
     value: Option<&'a RawValue>,
-    /// A lease of your own, instead of `ttl`.
+    /// An existing lease to use instead of `ttl`.
     #[serde(default)]
     lease: Option<String>,
 }
 
-/// The answer to a campaign, or the part of it that says which candidate is meant.
+/// Identifies a candidate. The response of a campaign can be passed as is.
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[schemars(rename = "Candidacy")]
 struct CandidateBody<'a> {
@@ -76,22 +78,26 @@ pub(crate) fn operations() -> Vec<Operation> {
         message("none", fields().numbers("at?")),
     ];
     let operations = [
-        openapi::get("get_election", ELECTION, "All candidates in their order").gives(200, all),
-        openapi::get("get_leader", leader, "Who leads")
+        openapi::get("get_election", ELECTION, "Lists the candidates in order").gives(200, all),
+        openapi::get("get_leader", leader, "Returns the current leader")
             .gives(200, candidate().named("Candidate"))
             .fails(&[Code::NoLeader]),
-        openapi::get("observe_election", observe, "A stream of leaders").streams(messages),
-        openapi::post("campaign", campaign, "Answered when the caller leads")
-            .takes::<CampaignBody<'_>>()
-            .named()
-            .gives(200, elected)
-            .fails(&[Code::LeaseNotFound, Code::NotAcquired, Code::SessionExpired]),
-        openapi::post("proclaim", proclaim, "Changes what the leader says")
+        openapi::get("observe_election", observe, "Streams leader changes").streams(messages),
+        openapi::post(
+            "campaign",
+            campaign,
+            "Campaigns and waits until the caller is the leader",
+        )
+        .takes::<CampaignBody<'_>>()
+        .named()
+        .gives(200, elected)
+        .fails(&[Code::LeaseNotFound, Code::NotAcquired, Code::SessionExpired]),
+        openapi::post("proclaim", proclaim, "Updates the leader's value")
             .takes::<CandidateBody<'_>>()
             .named()
             .gives(200, fields().booleans("proclaimed"))
             .fails(&[Code::NotLeading]),
-        openapi::post("resign", resign, "Lets the next one lead")
+        openapi::post("resign", resign, "Gives up leadership or a candidacy")
             .takes::<CandidateBody<'_>>()
             .named()
             .gives(200, fields().booleans("resigned"))
@@ -128,7 +134,9 @@ async fn campaign(call: Call<'_>, election: &str) -> Result<Answer, Problem> {
     let asked: CampaignBody<'_> = body::parse_any(&body)?;
     let lease = asked.lease.as_deref().map(id).transpose()?;
     if lease.is_some() && asked.ttl.is_some() {
-        return Err(invalid("with a `lease` its own time counts: no `ttl`"));
+        return Err(invalid(
+            "`ttl` cannot be combined with `lease`, which has its own TTL",
+        ));
     }
     let put = put_of(asked.value, &body)?;
     let ask = Candidacy {
@@ -150,7 +158,7 @@ async fn campaign(call: Call<'_>, election: &str) -> Result<Answer, Problem> {
     }))
 }
 
-/// Text is text, all else JSON as it is written in the body.
+/// Builds the put for a value. A string is stored as text, and any other value as verbatim JSON.
 fn put_of(value: Option<&RawValue>, body: &Bytes) -> Result<Put, Problem> {
     let (value, content_type) = match value {
         None => (Bytes::new(), media::TEXT),
@@ -224,7 +232,7 @@ async fn observe(call: Call<'_>, election: &str) -> Result<Response<reply::Body>
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let observer = Observer::of(call.router, election, deadline).await?;
     let mut frames = Frames::asked(call.parts);
-    // Whoever observes learns at once that nobody leads.
+    // Report immediately that there is no leader.
     if !observer.has_news() {
         frames.message("none", None, |_| {});
     }

@@ -1,8 +1,10 @@
-//! `/v1/leases`: `POST {"ttl", "lease"}` grants one, `GET` lists them (`limit`, `after`), `POST …/keepalive
-//! {"leases"}` gives many all of their time again. `/v1/leases/{lease}`: `GET` (`keys`), `DELETE` ends it with all
-//! its keys, `POST …/keepalive`.
+//! The HTTP API of leases.
 //!
-//! Ids are 16 hexadecimal digits in a string: many a reader of JSON has no numbers of 64 bits.
+//! On `/v1/leases`, `POST {"ttl", "lease"}` grants a lease, `GET` lists leases (`limit`, `after`), and
+//! `POST …/keepalive {"leases"}` renews many. On `/v1/leases/{lease}`, `GET` (`keys`) reads the lease, `DELETE` revokes
+//! it and deletes its keys, and `POST …/keepalive` renews it.
+//!
+//! IDs are strings of 16 hexadecimal digits, because many JSON parsers do not support 64-bit integers.
 
 use std::time::Duration;
 
@@ -17,7 +19,7 @@ use crate::openapi::{self, Operation, decimal, fields, range};
 use crate::problem::{Code, Problem};
 use crate::reply::{self, Answer};
 
-/// Leases of one listing, or of one keepalive.
+/// The maximum number of leases per listing or keepalive request.
 const LEASES_MAX: usize = 10_000;
 const LEASES_DEFAULT: usize = 1_000;
 
@@ -25,10 +27,10 @@ const LEASES_DEFAULT: usize = 1_000;
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "LeaseGrant")]
 struct GrantBody {
-    /// Seconds that it lives without a keepalive.
+    /// The TTL in seconds.
     #[schemars(range(min = 1))]
     ttl: i64,
-    /// An id of your own, 1 to 16 hexadecimal digits.
+    /// An optional client-chosen ID of 1 to 16 hexadecimal digits.
     #[serde(default)]
     lease: Option<String>,
 }
@@ -59,13 +61,17 @@ pub(crate) fn operations() -> Vec<Operation> {
         .booleans("more");
     let with_keys = status().list("keys?", fields().key());
     vec![
-        openapi::get("list_leases", LEASES, "All leases")
+        openapi::get("list_leases", LEASES, "Lists leases")
             .query(LIST_PARAMS)
-            .param("limit", range(1..=LEASES_MAX), "leases of a page")
+            .param(
+                "limit",
+                range(1..=LEASES_MAX),
+                "the maximum number of leases per page",
+            )
             .param(
                 "after",
                 crate::lease::schema(),
-                "the last lease of the page before",
+                "the last lease of the previous page",
             )
             .gives(200, all),
         openapi::post("grant_lease", LEASES, "Grants a lease")
@@ -75,22 +81,26 @@ pub(crate) fn operations() -> Vec<Operation> {
             .named()
             .gives(201, fields().texts("lease").numbers("ttl revision"))
             .fails(&[Code::LeaseExists]),
-        openapi::get("get_lease", LEASE, "One lease")
+        openapi::get("get_lease", LEASE, "Returns a lease")
             .query(GET_PARAMS)
             .gives(200, with_keys.named("LeaseWithKeys"))
             .fails(&[Code::LeaseNotFound]),
-        openapi::delete("revoke_lease", LEASE, "Ends a lease, with all its keys")
-            .query(TIMEOUT)
-            .done()
-            .fails(&[Code::LeaseNotFound]),
-        openapi::post("keep_lease_alive", one, "Gives a lease all its time again")
+        openapi::delete(
+            "revoke_lease",
+            LEASE,
+            "Revokes a lease and deletes its keys",
+        )
+        .query(TIMEOUT)
+        .done()
+        .fails(&[Code::LeaseNotFound]),
+        openapi::post("keep_lease_alive", one, "Renews a lease")
             .query(TIMEOUT)
             .gives(200, alive())
             .fails(&[Code::LeaseNotFound]),
         openapi::post(
             "keep_leases_alive",
             many,
-            "The same for many; one that has gone has `ttl` 0",
+            "Renews many leases; a lease that no longer exists has `ttl` 0",
         )
         .query(TIMEOUT)
         .takes::<KeepAliveBody>()
@@ -197,7 +207,7 @@ async fn keep_alive_many(mut call: Call<'_>) -> Result<Answer, Problem> {
     if asked.leases.len() > LEASES_MAX {
         return Err(Problem::new(
             Code::TooManyOperations,
-            format!("at most {LEASES_MAX} leases at a time"),
+            format!("a request may renew at most {LEASES_MAX} leases"),
         ));
     }
     let ids: Result<Vec<u64>, Problem> = asked.leases.iter().map(|lease| id(lease)).collect();
@@ -209,7 +219,7 @@ async fn keep_alive_many(mut call: Call<'_>) -> Result<Answer, Problem> {
     }))
 }
 
-/// A lease that has gone has no time.
+/// Writes a keepalive result. A lease that no longer exists has TTL 0.
 fn write_alive(object: &mut Object<'_>, lease: u64, ttl: Option<Duration>) {
     object.text("lease", &show(lease));
     object.number("ttl", ttl.map_or(0, |ttl| ttl.as_secs()));

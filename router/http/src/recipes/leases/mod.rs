@@ -1,3 +1,3 @@
-//! Leases, which people may also use by themselves. Their rules are those of [`Router`](caucus_router::Router).
+//! The public API of leases. The logic is in [`Router`](caucus_router::Router).
 
 pub(super) mod http;

@@ -1,9 +1,10 @@
-//! `/v1/locks/{name}`: `GET` shows who holds it and who waits. `POST …/acquire {"ttl", "wait", "kind",
-//! "permits", "owner", "delay", "lease"}` answers `{"key", "token", "lease", …}`, which `POST …/release` takes
-//! back and `POST …/check` looks at. `DELETE …/holders/{lease}` takes it from somebody. `GET /v1/locks` lists
-//! the locks that somebody uses.
+//! The HTTP API of locks, at `/v1/locks/{name}`.
 //!
-//! Tokens are create revisions: whoever gets a lock of a name later has a higher one, for ever.
+//! `GET` lists the holders and waiters. `POST …/acquire {"ttl", "wait", "kind", "permits", "owner", "delay",
+//! "lease"}` returns `{"key", "token", "lease", …}`, which `POST …/release` and `POST …/check` accept. `DELETE
+//! …/holders/{lease}` forcibly releases a holder. `GET /v1/locks` lists the locks in use.
+//!
+//! Tokens are create revisions, so a later holder of a lock always has a higher token.
 
 use bytes::Bytes;
 use caucus_recipes::locks::{self, Ask, Error, Kind, PERMITS_MAX};
@@ -18,35 +19,35 @@ use crate::problem::{Code, Problem, invalid};
 use crate::recipes::listing;
 use crate::reply::{self, Answer};
 
-/// Bytes of a note about who holds.
+/// The maximum length of `owner`.
 const OWNER_BYTES_MAX: usize = 1024;
-/// The longest time that a lock stays taken after its holder was lost, in seconds.
+/// The maximum lock delay in seconds.
 const DELAY_S_MAX: u64 = 3600;
-/// Without a word about it.
+/// The default TTL in seconds.
 const TTL_S_DEFAULT: i64 = 30;
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "LockAcquire")]
 struct AcquireBody {
-    /// Seconds that it is held without a keepalive of its lease, 30 if it is missing.
+    /// The TTL of the lock's lease in seconds. Defaults to 30.
     #[serde(default)]
     ttl: Option<i64>,
-    /// Seconds to wait for it, at most an hour.
+    /// The maximum wait in seconds, up to one hour.
     #[serde(default, deserialize_with = "or_default")]
     wait: f64,
     #[serde(default, deserialize_with = "or_default")]
     kind: KindBody,
-    /// How many may hold a semaphore.
+    /// The maximum number of concurrent holders of a semaphore.
     #[serde(default)]
     permits: Option<u32>,
-    /// A note that others see.
+    /// A description of the holder, visible to other clients.
     #[serde(default, deserialize_with = "or_default")]
     owner: String,
-    /// Seconds that it stays taken after its holder was lost.
+    /// The number of seconds that the lock stays taken after its holder's TTL expires.
     #[serde(default, deserialize_with = "or_default")]
     delay: u64,
-    /// A lease of your own, instead of `ttl`.
+    /// An existing lease to use instead of `ttl`.
     #[serde(default)]
     lease: Option<String>,
 }
@@ -62,7 +63,7 @@ enum KindBody {
     Semaphore,
 }
 
-/// The answer to an acquire, or the part of it that says which attempt is meant.
+/// Identifies a lock holder. The response of an acquire can be passed as is.
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[schemars(rename = "LockHeld")]
 struct HeldBody {
@@ -86,27 +87,31 @@ pub(crate) fn operations() -> Vec<Operation> {
         openapi::get(
             "get_lock",
             "/v1/locks/{lock}",
-            "Who holds a lock and who waits",
+            "Lists the holders and waiters of a lock",
         )
         .gives(200, shown),
-        openapi::post("acquire_lock", acquire, "Takes a lock")
+        openapi::post("acquire_lock", acquire, "Acquires a lock")
             .takes::<AcquireBody>()
             .named()
             .gives(200, attempt().numbers("ttl?").named("LockAcquired"))
             .fails(&[Code::LeaseNotFound, Code::NotAcquired])
             .fails(&[Code::OtherKind, Code::SessionExpired]),
-        openapi::post("release_lock", release, "Gives a lock back")
+        openapi::post("release_lock", release, "Releases a lock")
             .takes::<HeldBody>()
             .named()
             .gives(200, fields().booleans("released"))
             .fails(&[Code::NotHeld]),
-        openapi::post("check_lock", check, "Whether a lock is still held")
+        openapi::post("check_lock", check, "Checks that a lock is still held")
             .takes::<HeldBody>()
             .gives(200, fields().booleans("held"))
             .fails(&[Code::NotHeld]),
-        openapi::delete("break_lock", holder, "Takes a lock from somebody")
-            .done()
-            .fails(&[Code::NotHeld]),
+        openapi::delete(
+            "break_lock",
+            holder,
+            "Forcibly releases another client's lock",
+        )
+        .done()
+        .fails(&[Code::NotHeld]),
     ];
     let names = listing::operation("list_locks", "/v1/locks", "locks");
     let operations = operations.into_iter().map(|it| it.query(TIMEOUT));
@@ -152,16 +157,18 @@ fn ask(asked: AcquireBody) -> Result<Ask, Problem> {
     let lease = asked.lease.as_deref().map(id).transpose()?;
     if lease.is_some() && (asked.ttl.is_some() || asked.delay > 0) {
         return Err(invalid(
-            "with a `lease` its own time counts: no `ttl`, no `delay`",
+            "`ttl` and `delay` cannot be combined with `lease`, which has its own TTL",
         ));
     }
     if asked.owner.len() > OWNER_BYTES_MAX {
         return Err(invalid(format!(
-            "`owner` has at most {OWNER_BYTES_MAX} bytes"
+            "`owner` may have at most {OWNER_BYTES_MAX} bytes"
         )));
     }
     if asked.delay > DELAY_S_MAX {
-        return Err(invalid(format!("`delay` is at most {DELAY_S_MAX} seconds")));
+        return Err(invalid(format!(
+            "`delay` must be at most {DELAY_S_MAX} seconds"
+        )));
     }
     Ok(Ask {
         kind: kind(&asked.kind, asked.permits)?,
@@ -182,7 +189,7 @@ fn kind(kind: &KindBody, permits: Option<u32>) -> Result<Kind, Problem> {
             Ok(Kind::Semaphore { permits })
         }
         (_, _) => Err(invalid(format!(
-            "a semaphore, and nothing else, has `permits`, from 1 to {PERMITS_MAX}"
+            "`permits` (1 to {PERMITS_MAX}) is required for a semaphore and not allowed for other kinds"
         ))),
     }
 }

@@ -1,7 +1,8 @@
-//! `/v1/members/{group}`: the members of somebody's own cluster. `GET` lists them in the order in which they joined,
-//! `POST {"ttl", "id", "metadata", "lease"}` joins, `GET …/watch` is a stream of who comes, changes and goes. `PUT
-//! …/{id} {"metadata"}` changes what others know of a member, `DELETE …/{id}` lets it leave; with `joined` only
-//! the one that joined then. `GET /v1/members` lists the groups.
+//! The HTTP API of group membership, at `/v1/members/{group}`.
+//!
+//! `GET` lists the members in join order, `POST {"ttl", "id", "metadata", "lease"}` joins, and `GET …/watch` streams
+//! membership changes. `PUT …/{id} {"metadata"}` updates a member and `DELETE …/{id}` removes it; with `joined`, both
+//! apply only to the member that joined at that revision. `GET /v1/members` lists the groups.
 
 use caucus_recipes::Written;
 use caucus_recipes::members::{self, Error, Event, Joining, Member, Watch};
@@ -18,22 +19,22 @@ use crate::problem::{Code, Problem, invalid};
 use crate::recipes::listing;
 use crate::reply::{self, Answer};
 
-/// Without a word about it.
+/// The default TTL in seconds.
 const TTL_S_DEFAULT: i64 = 10;
-/// Bytes of a member's metadata.
+/// The maximum size of a member's metadata.
 const METADATA_BYTES_MAX: usize = 64 << 10;
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "MemberJoin")]
 struct JoinBody {
-    /// Without it the member gets one.
+    /// The member ID. If omitted, one is generated.
     #[serde(default)]
     id: Option<String>,
-    /// Seconds that it stays without a keepalive of its lease, 10 if it is missing.
+    /// The TTL of the member's lease in seconds. Defaults to 10.
     #[serde(default)]
     ttl: Option<i64>,
-    /// What others see.
+    /// Metadata that is visible to other clients.
     #[serde(default, deserialize_with = "or_default")]
     metadata: Written,
     #[serde(default)]
@@ -49,7 +50,7 @@ struct ChangeBody {
 
 const ONE_PARAMS: &[&str] = &["timeout", "joined"];
 
-/// As [`write_member`] writes it.
+/// Returns the schema of the output of [`write_member`].
 fn member() -> openapi::Fields {
     let member = fields().texts("id lease").numbers("joined changed");
     member.has("metadata", serde_json::json!({}))
@@ -69,13 +70,9 @@ pub(crate) fn operations() -> Vec<Operation> {
     let watch = "/v1/members/{cluster}/watch";
     vec![
         listing::operation("list_member_clusters", "/v1/members", "groups"),
-        openapi::get(
-            "list_members",
-            CLUSTER,
-            "All members, in the order in which they joined",
-        )
-        .query(TIMEOUT)
-        .gives(200, all()),
+        openapi::get("list_members", CLUSTER, "Lists the members in join order")
+            .query(TIMEOUT)
+            .gives(200, all()),
         openapi::post("join", CLUSTER, "Joins")
             .query(TIMEOUT)
             .takes::<JoinBody>()
@@ -83,23 +80,15 @@ pub(crate) fn operations() -> Vec<Operation> {
             .named()
             .gives(201, member().named("Member"))
             .fails(&[Code::Exists, Code::LeaseNotFound]),
-        openapi::get(
-            "watch_members",
-            watch,
-            "A stream of who joined, changed and left",
-        )
-        .query(TIMEOUT)
-        .streams(messages),
-        openapi::put(
-            "change_member",
-            MEMBER,
-            "Changes what others know of a member",
-        )
-        .query(ONE_PARAMS)
-        .takes::<ChangeBody>()
-        .named()
-        .done()
-        .fails(&[Code::MemberNotFound]),
+        openapi::get("watch_members", watch, "Streams membership changes")
+            .query(TIMEOUT)
+            .streams(messages),
+        openapi::put("change_member", MEMBER, "Updates a member's metadata")
+            .query(ONE_PARAMS)
+            .takes::<ChangeBody>()
+            .named()
+            .done()
+            .fails(&[Code::MemberNotFound]),
         openapi::delete("leave", MEMBER, "Leaves")
             .query(ONE_PARAMS)
             .named()
@@ -133,7 +122,9 @@ async fn join(mut call: Call<'_>, group: &str) -> Result<Answer, Problem> {
     let (asked, body) = call.json::<JoinBody>().await?;
     let lease = asked.lease.as_deref().map(id).transpose()?;
     if lease.is_some() && asked.ttl.is_some() {
-        return Err(invalid("with a `lease` its own time counts: no `ttl`"));
+        return Err(invalid(
+            "`ttl` cannot be combined with `lease`, which has its own TTL",
+        ));
     }
     if let Some(id) = &asked.id {
         call::check_name(id)?;
@@ -156,7 +147,7 @@ async fn join(mut call: Call<'_>, group: &str) -> Result<Answer, Problem> {
 pub(crate) fn check_metadata(metadata: &Written) -> Result<(), Problem> {
     if metadata.get().len() > METADATA_BYTES_MAX {
         return Err(invalid(format!(
-            "`metadata` has at most {METADATA_BYTES_MAX} bytes"
+            "`metadata` may have at most {METADATA_BYTES_MAX} bytes"
         )));
     }
     let readable = media::check_readable(metadata.get());

@@ -1,8 +1,10 @@
-//! `/v1/services/{name}`: `GET` lists its instances (`healthy`, `tag`), `GET …/watch` is a stream of all of them at each
-//! change. `/v1/services/{name}/{id}`: `PUT {"address", "port", "tags", "metadata", "ttl", "critical_after",
-//! "check", "status"}` registers an instance, `GET`, `DELETE`, and `POST …/heartbeat {"status", "note"}` shows that
-//! it lives. `GET /v1/services` lists the services. `note` says why an instance is as it is, also while it is
-//! critical.
+//! The HTTP API of the service registry.
+//!
+//! On `/v1/services/{name}`, `GET` lists the instances (`healthy`, `tag`), and `GET …/watch` streams all instances
+//! after each change. On `/v1/services/{name}/{id}`, `PUT {"address", "port", "tags", "metadata", "ttl",
+//! "critical_after", "check", "status"}` registers an instance, `GET` reads it, `DELETE` removes it, and `POST
+//! …/heartbeat {"status", "note"}` renews it. `GET /v1/services` lists the services. `note` explains an instance's
+//! status, including a critical one.
 
 use caucus_recipes::Written;
 use caucus_recipes::services::check::can_be_asked;
@@ -22,34 +24,34 @@ use crate::recipes::listing;
 use crate::recipes::members::http::check_metadata;
 use crate::reply::{self, Answer};
 
-/// Without a word about it.
+/// The default TTL in seconds.
 const TTL_S_DEFAULT: i64 = 30;
-/// Tags of an instance, and bytes of each, of its address and of a note.
+/// The maximum number of tags. The next constant limits the length of a tag, an address or a note.
 const TAGS_MAX: usize = 64;
 const TEXT_BYTES_MAX: usize = 1024;
-/// Seconds between two checks.
+/// The maximum check interval in seconds.
 const INTERVAL_S_MAX: u64 = 3600;
-/// A check's instance is critical only after so many checks are missing.
+/// The number of missed checks after which an instance becomes critical.
 const MISSING_MAX: u64 = 3;
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "ServiceRegister")]
 struct RegisterBody {
-    /// A name or an IP address.
+    /// A host name or an IP address.
     address: String,
     port: u16,
     #[serde(default, deserialize_with = "or_default")]
     tags: Vec<String>,
     #[serde(default, deserialize_with = "or_default")]
     metadata: Written,
-    /// Seconds without a heartbeat until it is critical, 30 if it is missing; none with a `check`.
+    /// The seconds without a heartbeat until the instance is critical. Defaults to 30; not allowed with `check`.
     #[serde(default)]
     ttl: Option<i64>,
-    /// Seconds of being critical until it is removed.
+    /// The seconds that the instance may stay critical before it is removed.
     #[serde(default)]
     critical_after: Option<u64>,
-    /// The nodes ask it how it is.
+    /// An active health check, which the nodes run.
     #[serde(default)]
     check: Option<CheckBody>,
     #[serde(default)]
@@ -60,13 +62,13 @@ struct RegisterBody {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "ServiceCheck")]
 struct CheckBody {
-    /// A path: a status of 200 to 299 is well, 429 a warning.
+    /// The path of an HTTP check. A status of 200 to 299 passes, and 429 is a warning.
     #[serde(default)]
     http: Option<String>,
-    /// Or a port that is to accept connections.
+    /// The port of a TCP check, as an alternative to `http`.
     #[serde(default)]
     tcp: Option<u16>,
-    /// Seconds between two checks.
+    /// The check interval in seconds.
     interval: u64,
     #[serde(default)]
     timeout: Option<u64>,
@@ -84,7 +86,7 @@ struct HeartbeatBody {
 
 const LIST_PARAMS: &[&str] = &["timeout", "healthy", "tag"];
 
-/// As [`write_instance`] writes it.
+/// Returns the schema of the output of [`write_instance`].
 fn described() -> serde_json::Value {
     let check = fields().texts("http?").numbers("tcp? interval timeout");
     fields()
@@ -107,17 +109,21 @@ pub(crate) fn operations() -> Vec<Operation> {
     let all = || fields().list("instances", described());
     vec![
         listing::operation("list_services", "/v1/services", "services"),
-        openapi::get("list_instances", SERVICE, "The instances of a service")
-            .query(LIST_PARAMS)
-            .gives(200, all()),
+        openapi::get(
+            "list_instances",
+            SERVICE,
+            "Lists the instances of a service",
+        )
+        .query(LIST_PARAMS)
+        .gives(200, all()),
         openapi::get(
             "watch_instances",
             watch,
-            "A stream of all instances, at each change",
+            "Streams all instances after each change",
         )
         .query(TIMEOUT)
         .streams([message("instances", all().numbers("revision"))]),
-        openapi::get("get_instance", INSTANCE, "One instance")
+        openapi::get("get_instance", INSTANCE, "Returns an instance")
             .query(TIMEOUT)
             .gives(200, described())
             .fails(&[Code::InstanceNotFound]),
@@ -130,7 +136,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             .query(TIMEOUT)
             .done()
             .fails(&[Code::InstanceNotFound]),
-        openapi::post("heartbeat", beat, "Shows that an instance lives")
+        openapi::post("heartbeat", beat, "Sends a heartbeat for an instance")
             .query(TIMEOUT)
             .takes::<HeartbeatBody>()
             .done()
@@ -166,22 +172,24 @@ fn instance(asked: RegisterBody) -> Result<(Instance, Health), Problem> {
     let all_fit = fits(&asked.address) && asked.tags.iter().all(fits);
     if !all_fit || asked.tags.len() > TAGS_MAX {
         return Err(invalid(format!(
-            "an address and a tag have 1 to {TEXT_BYTES_MAX} bytes, and there are at most {TAGS_MAX} tags"
+            "the address and each tag must have 1 to {TEXT_BYTES_MAX} bytes, and at most {TAGS_MAX} \
+             tags are allowed"
         )));
     }
     check_metadata(&asked.metadata)?;
     let check = asked.check.map(check).transpose()?;
     if check.is_some() && !can_be_asked(&asked.address) {
         return Err(invalid(
-            "`address` is a name or an IP address, so that it can be checked: without `http://`, port and spaces",
+            "a checked `address` must be a host name or an IP address, without `http://`, a port or spaces",
         ));
     }
     let ttl = match (&check, asked.ttl) {
         (None, given) => ttl(given.unwrap_or(TTL_S_DEFAULT))?,
         (Some(check), None) => MISSING_MAX * (check.interval + check.timeout),
-        (Some(_), Some(_)) => return Err(invalid("with a `check` there is no `ttl`")),
+        (Some(_), Some(_)) => return Err(invalid("`ttl` cannot be combined with `check`")),
     };
-    // Nobody knows yet how it is: with a check that is found out, without one it says so itself by coming.
+    // A checked instance is critical until its first check. For other instances, the registration counts as a
+    // heartbeat.
     let status = asked.status.unwrap_or(match check {
         Some(_) => Status::Critical,
         None => Status::Passing,
@@ -212,7 +220,7 @@ fn check(asked: CheckBody) -> Result<Check, Problem> {
         (None, Some(port)) if port > 0 => Probe::Tcp(port),
         (_, _) => {
             return Err(invalid(
-                "a check has either `http`, a path that begins with `/`, or `tcp`, a port",
+                "a check needs either `http` (a path that starts with `/`) or `tcp` (a port)",
             ));
         }
     };
@@ -220,7 +228,7 @@ fn check(asked: CheckBody) -> Result<Check, Problem> {
     let fits = (1..=INTERVAL_S_MAX).contains(&asked.interval);
     if !fits || !(1..=asked.interval).contains(&timeout) {
         return Err(invalid(format!(
-            "`interval` is 1 to {INTERVAL_S_MAX} seconds, `timeout` 1 to `interval`"
+            "`interval` must be 1 to {INTERVAL_S_MAX} seconds, and `timeout` 1 to `interval`"
         )));
     }
     Ok(Check {
@@ -267,7 +275,7 @@ async fn heartbeat(mut call: Call<'_>, service: &str, id: &str) -> Result<Answer
     let (asked, _) = call.json::<HeartbeatBody>().await?;
     if asked.note.len() > TEXT_BYTES_MAX {
         return Err(invalid(format!(
-            "`note` has at most {TEXT_BYTES_MAX} bytes"
+            "`note` may have at most {TEXT_BYTES_MAX} bytes"
         )));
     }
     let health = Health {

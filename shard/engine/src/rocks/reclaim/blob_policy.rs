@@ -16,9 +16,9 @@ pub(super) struct BlobStep {
 /// The limits of a step.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BlobLimits {
-    /// Less garbage is not collected.
+    /// The minimum amount of garbage that is collected.
     pub(super) garbage_bytes_min: u64,
-    /// A step rewrites at most this much, or a single file.
+    /// The maximum number of bytes that a step rewrites, unless it covers a single file.
     pub(super) step_bytes: u64,
     /// The disk space that a step may use.
     pub(super) room_bytes: u64,
@@ -28,8 +28,9 @@ pub(super) struct BlobLimits {
 
 /// Plans a step over `files`, which are sorted oldest first.
 ///
-/// A step is due if the oldest files hold more garbage than live data. It is also due if a third of all bytes is garbage (a
-/// tenth on a nearly full disk); files without garbage are then rewritten to reach the newer files behind them.
+/// A step is due if the oldest files hold more garbage than live data. It is also due if a third of all bytes is
+/// garbage (a tenth on a nearly full disk); files without garbage are then rewritten to reach the newer files after
+/// them.
 pub(super) fn plan(files: &[BlobFile], limits: BlobLimits) -> Option<BlobStep> {
     let sum =
         |files: &[BlobFile], bytes: fn(&BlobFile) -> u64| files.iter().map(bytes).sum::<u64>();

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 /// The number of prefixes whose tombstones are counted.
 pub(super) const PREFIXES_MAX: usize = 16_384;
-/// The number of deleted ranges that are kept apart; more are merged into one.
+/// The maximum number of deleted ranges that are tracked separately. Beyond it, they are merged into one.
 const RANGES_MAX: usize = 1024;
 
 /// A storage id, a kind and a vnode.

@@ -33,12 +33,12 @@ use std::time::{Duration, Instant};
 
 /// The interval at which the policy is consulted.
 const TICK: Duration = Duration::from_millis(250);
-/// The pause after each round on a nearly full disk is at least this ...
+/// The minimum pause after each round on a nearly full disk.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
-/// ... and this multiple of the round's duration.
+/// The pause is also at least this multiple of the round's duration.
 const PAUSE_FACTOR: u32 = 5;
 
-/// Handle to the thread. Dropping it joins the thread.
+/// A handle to the reclaiming thread. Dropping it joins the thread.
 pub(super) struct Reclaim {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
@@ -143,7 +143,7 @@ impl Shared {
     }
 
     fn run(&self) {
-        // Real time on purpose: it measures work on a real device.
+        // Real time is intentional: it measures work on a real device.
         #[allow(clippy::disallowed_methods)]
         let started = Instant::now();
         let store = &*self.store;

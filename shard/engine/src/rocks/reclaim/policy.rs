@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-/// Deletes have paused after this time without one.
+/// The idle time after which deletes count as paused.
 const PAUSED_AFTER: Duration = Duration::from_secs(1);
 /// Freed bytes wait at most this long for a pause.
 const FREED_DELAY_MAX: Duration = Duration::from_secs(20);
-/// The log is quiet after this time without a purge and below [`LOG_QUIET_BYTES_PER_SECOND`].
+/// The log is idle after this time without a purge and with a write rate below [`LOG_QUIET_BYTES_PER_SECOND`].
 const LOG_QUIET_AFTER: Duration = Duration::from_secs(5);
 const LOG_QUIET_BYTES_PER_SECOND: f64 = 256.0 * 1024.0;
 /// The interval at which blob files are examined.
@@ -33,7 +33,7 @@ const CHURN_TOMBSTONES: u64 = 100_000;
 /// A span with more table bytes for each tombstone consists mostly of live keys.
 const BYTES_PER_TOMBSTONE_MAX: u64 = 16 << 10;
 
-/// The figures of a store that the policy consults.
+/// The size statistics of a store that the policy uses.
 pub(super) trait Sizes {
     fn table_bytes(&self, space: Space) -> u64;
     /// The table bytes between the bounds of a span.
@@ -129,7 +129,7 @@ struct Tombstones {
 
 /// The state of the decision. Times are durations since the store was opened.
 pub(super) struct Policy {
-    /// Less dead data never starts a job.
+    /// The minimum amount of dead data that starts a job.
     bytes_min: u64,
     tombstones: BTreeMap<Prefix, Tombstones>,
     freed_bytes: u64,

@@ -23,7 +23,7 @@ const LAST_LEVEL: i32 = 6;
 const RUN_ENTRIES_MIN: u64 = 2000;
 /// The bytes that a step of the survey reads.
 const SURVEY_STEP_BYTES: usize = 32 << 20;
-/// A step of blob garbage collection is polled at this interval, and at most so many times.
+/// The polling interval of a blob garbage collection step, and the maximum number of polls.
 const POLL_EVERY: Duration = Duration::from_millis(50);
 const POLLS_MAX: u32 = 1200;
 
@@ -93,7 +93,7 @@ pub(super) fn reclaim_urgently(store: &Store, spans: [Option<Span>; Space::ALL.l
         if let Some(span) = span
             && let Err(error) = store.reclaim(space, &span.first, &span.last)
         {
-            tracing::warn!(%error, "deleted space cannot be reclaimed");
+            tracing::warn!(%error, "failed to reclaim the space of deleted data");
         }
     }
 }

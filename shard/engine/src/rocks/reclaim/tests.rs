@@ -83,7 +83,7 @@ fn entries(engine: &RocksEngine) -> u64 {
 }
 
 #[test]
-fn tombstones_leave_the_memtable_without_another_write() {
+fn tombstones_are_removed_from_the_memtable_without_further_writes() {
     let directory = tempfile::tempdir().expect("directory");
     let engine = RocksEngine::open(directory.path(), Options::default()).expect("open");
     fill(&engine, Space::State, current, 0..25_001, 8);
@@ -92,7 +92,7 @@ fn tombstones_leave_the_memtable_without_another_write() {
 }
 
 #[test]
-fn tombstones_leave_a_large_store_after_a_snapshot_and_other_tables_stay() {
+fn tombstones_are_removed_after_a_snapshot_without_rewriting_other_tables() {
     let (_directory, engine) = open_small();
     fill(
         &engine,
@@ -148,7 +148,7 @@ fn tombstones_in_tables_are_found_after_a_restart() {
 }
 
 #[test]
-fn freed_records_leave_tables_and_blob_files() {
+fn freed_records_are_removed_from_tables_and_blob_files() {
     let (_directory, engine) = open_small();
     engine.enable_blob_files();
     engine.flush().expect("flush");
@@ -164,7 +164,7 @@ fn freed_records_leave_tables_and_blob_files() {
         6 * MIB,
     );
     delete(&engine, (0..6000).map(small), 6 * MIB);
-    until(&engine, "space returns", || {
+    until(&engine, "the disk space is reclaimed", || {
         engine.stats().disk_bytes < 3 * MIB
     });
     for number in (0..2000).step_by(4) {
@@ -181,7 +181,7 @@ fn freed_records_leave_tables_and_blob_files() {
 }
 
 #[test]
-fn a_purged_log_leaves_tables_and_the_write_ahead_log() {
+fn purged_log_is_removed_from_tables_and_the_wal() {
     let (_directory, engine) = open_small();
     fill(
         &engine,
@@ -193,7 +193,7 @@ fn a_purged_log_leaves_tables_and_the_write_ahead_log() {
     let mut batch = WriteBatch::new();
     batch.delete_range(Space::Log, keys::entry_range(1, 0..690));
     engine.write(batch).expect("write");
-    until(&engine, "space returns", || {
+    until(&engine, "the disk space is reclaimed", || {
         let stats = engine.stats();
         stats.disk_bytes + stats.wal_bytes < 200 * KIB
     });

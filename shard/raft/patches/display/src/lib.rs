@@ -1,15 +1,15 @@
-//! How openraft writes options, results and lists into its log: `None`, `Ok(3)`, `[1,2,..,9]`, `{1,2}`.
+//! Display adapters for openraft's log messages: `None`, `Ok(3)`, `[1,2,..,9]`, `{1,2}`.
 //!
-//! The library that this stands in for depends on a calendar with all time zones, which take longer to compile than openraft
-//! and are never asked for. It has what openraft uses, under the same names.
+//! This crate replaces a library that depends on a time zone database, which is never used and takes longer to compile
+//! than openraft. It provides only the items that openraft uses, under the same names.
 
 use std::collections::BTreeSet;
 use std::fmt::{Display, Formatter, Result as Written};
 
-/// Elements of a list that are written unless a number is given.
+/// The default number of list elements to display.
 const SHOWN: usize = 5;
 
-/// Writes an option.
+/// Displays an `Option`.
 #[derive(Debug)]
 pub struct DisplayOption<'a, T>(&'a Option<T>);
 
@@ -22,9 +22,9 @@ impl<T: Display> Display for DisplayOption<'_, T> {
     }
 }
 
-/// For options.
+/// Adds `display` to `Option`.
 pub trait DisplayOptionExt<'a, T> {
-    /// Its value, or `None`.
+    /// Displays the value, or `None`.
     fn display(&'a self) -> DisplayOption<'a, T>;
 }
 
@@ -34,7 +34,7 @@ impl<'a, T: Display> DisplayOptionExt<'a, T> for Option<T> {
     }
 }
 
-/// Writes a result.
+/// Displays a `Result`.
 #[derive(Debug)]
 pub struct DisplayResult<'a, T, E>(&'a Result<T, E>);
 
@@ -47,9 +47,9 @@ impl<T: Display, E: Display> Display for DisplayResult<'_, T, E> {
     }
 }
 
-/// For results.
+/// Adds `display` to `Result`.
 pub trait DisplayResultExt<'a, T, E> {
-    /// `Ok(…)` or `Err(…)`.
+    /// Displays `Ok(…)` or `Err(…)`.
     fn display(&'a self) -> DisplayResult<'a, T, E>;
 }
 
@@ -59,7 +59,7 @@ impl<'a, T: Display, E: Display> DisplayResultExt<'a, T, E> for Result<T, E> {
     }
 }
 
-/// Writes the elements between two brackets; of a long list the first ones and the last.
+/// Writes the elements between two brackets. A long list is abbreviated to its first elements and its last.
 fn list<T: Display>(
     f: &mut Formatter<'_>,
     [open, close]: [&str; 2],
@@ -79,7 +79,7 @@ fn list<T: Display>(
     f.write_str(close)
 }
 
-/// Writes a slice.
+/// Displays a slice.
 #[derive(Debug)]
 pub struct DisplaySlice<'a, T>(&'a [T], usize);
 
@@ -89,11 +89,11 @@ impl<T: Display> Display for DisplaySlice<'_, T> {
     }
 }
 
-/// For slices.
+/// Adds `display` to slices.
 pub trait DisplaySliceExt<'a, T> {
-    /// At most five elements.
+    /// Displays at most five elements.
     fn display(&'a self) -> DisplaySlice<'a, T>;
-    /// At most so many.
+    /// Displays at most `shown` elements.
     fn display_n(&'a self, shown: usize) -> DisplaySlice<'a, T>;
 }
 
@@ -107,7 +107,7 @@ impl<'a, T: Display> DisplaySliceExt<'a, T> for [T] {
     }
 }
 
-/// Writes a set.
+/// Displays a set.
 #[derive(Debug)]
 pub struct DisplayBTreeSet<'a, T>(&'a BTreeSet<T>);
 
@@ -117,9 +117,9 @@ impl<T: Display> Display for DisplayBTreeSet<'_, T> {
     }
 }
 
-/// For sets.
+/// Adds `display` to `BTreeSet`.
 pub trait DisplayBTreeSetExt<'a, T> {
-    /// At most five elements.
+    /// Displays at most five elements.
     fn display(&'a self) -> DisplayBTreeSet<'a, T>;
 }
 
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn they_are_written_as_openraft_shows_them() {
+    fn output_matches_the_format_that_openraft_expects() {
         assert_eq!(Some(3).display().to_string(), "3");
         assert_eq!(None::<u8>.display().to_string(), "None");
         assert_eq!(Ok::<u8, u8>(3).display().to_string(), "Ok(3)");

@@ -1,16 +1,17 @@
-//! Histograms with a bucket for each power of two, for openraft's statistics of itself.
+//! Histograms with power-of-two buckets, for openraft's internal statistics.
 //!
-//! It stands in for the library of this name (`[patch]` in the workspace's `Cargo.toml`). That one is finer, and computes
-//! tables for all of its sixteen widths when a process makes its first histogram: 25 MiB that nobody reads again, which was
-//! half of the memory of a node at rest. Here is what openraft calls, and no more. Caucus has metrics of its own.
+//! This crate replaces the library of the same name (`[patch]` in the workspace's `Cargo.toml`). That library has finer
+//! buckets, and computes tables for all sixteen bucket widths when a process creates its first histogram. Those 25 MiB
+//! are never read, and would be half of an idle node's memory. This crate provides only what openraft calls; Caucus has
+//! its own metrics.
 
 use std::fmt;
 use std::marker::PhantomData;
 
-/// One for 0, and one for each number of binary digits.
+/// One bucket for 0, and one for each bit length.
 const BUCKETS: usize = 1 + u64::BITS as usize;
 
-/// Counts of values by their size. `T` is the library's, for data beside the counts, which openraft doesn't use.
+/// Counts of values by magnitude. `T` is the original library's metadata parameter, which openraft does not use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Histogram<T = ()> {
     counts: [u64; BUCKETS],
@@ -27,7 +28,7 @@ impl<T> Default for Histogram<T> {
 }
 
 impl<T> Histogram<T> {
-    /// One without values.
+    /// Creates an empty histogram.
     pub fn new() -> Self {
         Self::default()
     }
@@ -43,7 +44,7 @@ impl<T> Histogram<T> {
         *bucket = bucket.saturating_add(count);
     }
 
-    /// The sizes below which shares of all values lie.
+    /// Returns the percentiles of the recorded values.
     pub fn percentile_stats(&self) -> PercentileStats {
         let samples = self
             .counts
@@ -63,7 +64,7 @@ impl<T> Histogram<T> {
         }
     }
 
-    /// The smallest value of the bucket in which a share of the values is complete; 0 if there are none.
+    /// Returns the lower bound of the bucket that contains the given quantile, or 0 if there are no values.
     fn smallest(&self, samples: u64, permille: u64) -> u64 {
         let wanted = (u128::from(samples) * u128::from(permille)).div_ceil(1000);
         let mut seen = 0;
@@ -78,7 +79,7 @@ impl<T> Histogram<T> {
     }
 }
 
-/// The sizes of values, each a lower bound that is at most half too small.
+/// Percentiles, each a lower bound that is at least half of the true value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PercentileStats {
     /// The number of values.
@@ -117,12 +118,12 @@ impl fmt::Display for PercentileStats {
     }
 }
 
-/// Histograms with their names, to be shown together: a line each.
+/// Named histograms that are displayed together, one per line.
 #[derive(Debug, Default)]
 pub struct AsciiChart(Vec<(String, Histogram)>);
 
 impl AsciiChart {
-    /// One without histograms.
+    /// Creates an empty chart.
     pub fn new() -> Self {
         Self::default()
     }
@@ -149,9 +150,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_the_smallest_of_their_bucket() {
+    fn percentiles_are_the_lower_bound_of_their_bucket() {
         let mut histogram = Histogram::<()>::new();
-        assert_eq!(histogram.percentile_stats().p99, 0, "of nothing");
+        assert_eq!(histogram.percentile_stats().p99, 0, "an empty histogram");
         histogram.record_n(0, 10);
         histogram.record_n(5, 60);
         histogram.record_n(1000, 29);

@@ -1,4 +1,4 @@
-//! Requests that were executed, and those that may be forgotten.
+//! The model of request de-duplication and idempotency keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,10 +9,10 @@ use super::Fault;
 
 type Id = (u64, u64);
 
-/// The requests of an entry, as long as some are remembered.
+/// The requests of one entry, kept while any of them is retained.
 #[derive(Default)]
 struct Executed {
-    /// The highest of all, forgotten ones included.
+    /// The highest revision, including evicted requests.
     revision: u64,
     remembered: BTreeMap<Id, Outcome>,
 }
@@ -26,10 +26,10 @@ struct Name {
 pub(in super::super) struct Ids {
     pub(in super::super) floor: u64,
     entries: BTreeMap<u64, Executed>,
-    /// Of the entry that is being applied.
+    /// The requests of the entry that is being applied.
     now: Executed,
     finished: BTreeMap<u64, u64>,
-    /// All ids that ever were executed.
+    /// All ids ever executed.
     ever: BTreeSet<Id>,
     names: BTreeMap<Id, Name>,
     time: u64,
@@ -50,7 +50,7 @@ impl Ids {
         }
     }
 
-    /// The number of names that are kept.
+    /// Returns the number of retained idempotency keys.
     pub(in super::super) fn names(&self) -> usize {
         self.names.len()
     }
@@ -92,7 +92,7 @@ impl Ids {
         counts.sum()
     }
 
-    /// The verdict on an id without executing it.
+    /// Returns the verdict for a duplicate or expired id, without executing the request.
     pub(super) fn seen(
         &self,
         id: &RequestId,

@@ -1,4 +1,4 @@
-//! Locks: intervals of keys, each compared with each.
+//! The model of locks: key intervals, compared pairwise.
 
 use caucus_api::shard::{PreparedTxn, Span, Txn};
 use caucus_api::{LeaseStepKind, TxnOp};
@@ -8,7 +8,7 @@ use super::super::super::Refusal;
 use super::super::super::txn::Holder;
 use super::{Fault, Model};
 
-/// From a key to before another, or without end; and whether it is written.
+/// A half-open, possibly unbounded key interval, and whether it is written.
 #[derive(Clone, Debug)]
 pub(in super::super) struct Touch {
     start: Vec<u8>,
@@ -44,7 +44,7 @@ impl Touch {
     }
 }
 
-/// The write of one key.
+/// Returns the interval for a write of one key.
 pub(super) fn of_key(key: &[u8]) -> Vec<Touch> {
     vec![touch(key, true)]
 }
@@ -57,7 +57,7 @@ fn of_span(span: Option<&Span>, writes: bool) -> Option<Touch> {
     })
 }
 
-/// All that a tree touches, whichever way it goes.
+/// Returns all intervals that a tree accesses in any branch.
 pub(in super::super) fn all_touched(tree: &Txn) -> Vec<Touch> {
     let mut all: Vec<Touch> = tree
         .compares
@@ -105,7 +105,7 @@ pub(in super::super) fn all_touched(tree: &Txn) -> Vec<Touch> {
                 all.push(touch(&lease_key(step.id), ends));
             }
             Some(TxnOp::Txn(inner)) => all.extend(all_touched(inner)),
-            // `tests/znodes.rs` is about these.
+            // Znodes are covered by `tests/znodes.rs`.
             Some(TxnOp::Znodes(_)) | None => {}
         }
     }
@@ -118,7 +118,7 @@ fn held(attempt: &PreparedTxn) -> Vec<Touch> {
     tree.map_or_else(Vec::new, all_touched)
 }
 
-/// The attempt that a read of a key as of a revision, or of now, waits for.
+/// Returns the attempt that blocks a read of a key, at a revision or of the current state.
 pub(in super::super) fn reads_wait(model: &Model, key: &[u8], at: Option<u64>) -> Option<u64> {
     let read = touch(key, false);
     let mut prepared = model
@@ -135,7 +135,7 @@ pub(in super::super) fn reads_wait(model: &Model, key: &[u8], at: Option<u64>) -
 }
 
 impl Model {
-    /// Whether nothing that is prepared is in the way.
+    /// Checks that no prepared transaction holds a conflicting lock.
     pub(super) fn unlocked(&self, wanted: &[Touch]) -> Result<(), Refusal> {
         if self.has(Fault::IgnoresLocks) {
             return Ok(());

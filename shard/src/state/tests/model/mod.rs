@@ -1,6 +1,5 @@
-//! The duties of a group in the plainest form: a map of keys, one of what each key was, a list of what was
-//! executed. Written from the protocol, not from the product; of the product it uses the messages and where
-//! a key is, nothing that decides.
+//! A reference model of a group: a map of keys, a map of their history, and a list of executed requests. It follows the
+//! protocol, not the implementation, and shares only the messages and key routing with the product.
 
 mod ids;
 mod locks;
@@ -24,40 +23,40 @@ use ids::Ids;
 pub(super) use locks::reads_wait;
 use ops::World;
 
-/// A mistake that the model makes when it is told to: who compares with it must notice.
+/// A fault that can be injected into the model. The comparison with the model must detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
     /// A deleted key stays.
     ForgetsDelete,
-    /// An id executes as often as it comes.
+    /// A request id executes every time it arrives.
     ExecutesTwice,
-    /// A name is remembered for ever.
+    /// Idempotency keys never expire.
     NeverForgetsNames,
-    /// A name that a leader of yesterday's time brings is as old as that.
+    /// An idempotency key gets the timestamp of a leader whose clock lags.
     TimeGoesBack,
-    /// The request floor doesn't rise.
+    /// The request floor does not rise.
     NoFloor,
-    /// Locked keys are written all the same.
+    /// Writes ignore locks.
     IgnoresLocks,
-    /// Readers are in nobody's way.
+    /// Shared locks block nothing.
     NoSharedLocks,
-    /// A commit is of the highest revision instead of its own.
+    /// A commit uses the highest revision instead of its own.
     CommitsLate,
-    /// An abort leaves its locks.
+    /// An abort keeps its locks.
     AbortKeepsLocks,
-    /// A revision at or below the highest is as good as any.
+    /// A revision at or below the highest is accepted.
     TakesOldRevisions,
-    /// The past is read as it is now.
+    /// Historical reads return the current state.
     NoPast,
-    /// A lease that ends takes keys still.
+    /// Keys can attach to a lease that is ending.
     AttachesToEnding,
-    /// A lease that has keys may go.
+    /// A lease can be dropped while it has keys.
     DropsWithKeys,
-    /// A transaction that can't be executed leaves what it did before.
+    /// A failed transaction keeps its partial writes.
     HalfDone,
-    /// A nested transaction goes the other way.
+    /// A nested transaction takes the wrong branch.
     TurnsNested,
-    /// Nothing is too old to be read.
+    /// Reads below the compacted revision succeed.
     NeverCompacted,
 }
 
@@ -82,7 +81,7 @@ impl Fault {
     ];
 }
 
-/// One change of a key, as a watcher is told of it.
+/// One change of a key, as a watcher receives it.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Changed {
     pub(super) revision: u64,
@@ -97,16 +96,16 @@ pub(super) struct Model {
     pub(super) group: u32,
     pub(super) owned: VnodeSet,
     pub(super) keys: BTreeMap<Bytes, Record>,
-    /// The records of each key, by the revision from which on it had them.
+    /// The versions of each key, by the revision at which they were written.
     pub(super) past: BTreeMap<Bytes, BTreeMap<u64, Option<Record>>>,
     pub(super) leases: BTreeMap<u64, Lease>,
     pub(super) open: BTreeMap<u64, u64>,
     pub(super) attempts: BTreeMap<u64, PreparedTxn>,
-    /// In the order of the log.
+    /// All changes, in log order.
     pub(super) changes: Vec<Changed>,
     pub(super) highest: u64,
     pub(super) compacted: u64,
-    /// No change at or below it follows.
+    /// The resolved revision, at or below which no change follows.
     pub(super) resolved: u64,
     pub(super) ids: Ids,
     pub(super) fault: Option<Fault>,
@@ -146,7 +145,7 @@ impl Model {
         self.ring.vnode(self.rules.routing_key(key))
     }
 
-    /// The home of a request with this key.
+    /// Returns the home vnode of a request with this key.
     fn home(&self, key: &[u8]) -> Vnode {
         match parse_lease_key(key) {
             Some(lease) => self.ring.lease_vnode(lease),
@@ -154,7 +153,7 @@ impl Model {
         }
     }
 
-    /// The record of a key at a revision.
+    /// Returns the record of a key at a revision.
     pub(super) fn at(&self, key: &[u8], revision: u64) -> Option<Record> {
         let was = self.past.get(key)?.range(..=revision).next_back();
         was.and_then(|(_, record)| record.clone())
@@ -164,7 +163,7 @@ impl Model {
         self.compacted = self.compacted.max(revision);
     }
 
-    /// The verdicts of a batch.
+    /// Applies a batch and returns its verdicts.
     pub(super) fn batch(&mut self, index: u64, batch: &Batch) -> Vec<Verdict> {
         let fault = self.fault;
         self.ids.begin(batch, fault);
@@ -194,7 +193,7 @@ impl Model {
             Some(WriteAction::Commit(commit)) => self.commit(commit),
             Some(WriteAction::Abort(abort)) => Ok(self.abort(abort.attempt)),
             Some(WriteAction::Forget(forget)) => Ok(self.forget(forget)),
-            // Moves are no part of it.
+            // Moves are not modelled.
             Some(WriteAction::Take(_)) => Err(Refusal::Aborted),
             Some(WriteAction::Put(_) | WriteAction::Delete(_)) | None => {
                 self.single(write, revision)
@@ -203,7 +202,7 @@ impl Model {
         verdict.unwrap_or_else(Verdict::Refused)
     }
 
-    /// Whether a request came in the right form to the right place.
+    /// Checks the request's rules version and that the group owns its vnodes.
     fn routed(&self, write: &Write, vnodes: &VnodeSet) -> Result<(), Refusal> {
         if write.rules_version != self.rules.version() {
             return Err(Refusal::Rules);
@@ -280,7 +279,7 @@ impl Model {
         Ok(Verdict::Done(outcome))
     }
 
-    /// All that a transaction may change.
+    /// Returns a copy of all state that a transaction may change.
     fn world(&self) -> World {
         World {
             keys: self.keys.clone(),
@@ -289,7 +288,7 @@ impl Model {
         }
     }
 
-    /// Makes a world true at a revision.
+    /// Commits a modified copy of the state at a revision.
     fn become_of(&mut self, after: World, revision: u64) {
         let mut touched: Vec<Bytes> = self.keys.keys().chain(after.keys.keys()).cloned().collect();
         touched.sort();
@@ -319,7 +318,7 @@ impl Model {
         self.open = after.open;
     }
 
-    /// The outcome of the request with this id.
+    /// Records the outcome of the request with this id.
     fn remember(&mut self, id: Option<RequestId>, fingerprint: u64, revision: u64) {
         let outcome = Outcome {
             kind: OutcomeKind::Txn as i32,

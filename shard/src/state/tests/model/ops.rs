@@ -1,4 +1,4 @@
-//! The operations of a transaction, on a copy of everything.
+//! The model of transaction operations, executed on a copy of the state.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use caucus_api::{LeaseStepKind, ProblemKind, TxnOp, TxnOpAnswer};
 use super::Fault;
 use super::sight::{Sight, number_of};
 
-/// The things that a transaction may change.
+/// The state that a transaction may change.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct World {
     pub(super) keys: BTreeMap<Bytes, Record>,
@@ -22,7 +22,7 @@ pub(super) struct World {
 }
 
 impl World {
-    /// The grant of the lease that a put names.
+    /// Returns the grant revision of a put's lease, if the put may attach to it.
     pub(super) fn may_attach(&self, put: &Put, fault: Option<Fault>) -> Result<u64, ProblemKind> {
         if put.lease == 0 {
             return Ok(0);
@@ -63,7 +63,7 @@ fn is_others(sight: &Sight<'_>, span: Option<&Span>) -> bool {
     span.is_some_and(|span| !span.range && !sight.is_mine(&span.start))
 }
 
-/// Executes one operation. `alone`: this group's answer is the whole one.
+/// Executes one operation. `alone` means that this group's response is the complete response.
 pub(super) fn execute(
     asked: Option<&TxnOp>,
     sight: &Sight<'_>,
@@ -95,12 +95,12 @@ pub(super) fn execute(
             Some(TxnOpAnswer::Sequenced(count(sequence, sight, world)?))
         }
         Some(TxnOp::Lease(step)) => lease(step, sight, world)?.map(TxnOpAnswer::Lease),
-        // `tests/znodes.rs` is about nodes.
+        // Znodes are covered by `tests/znodes.rs`.
         Some(TxnOp::Znodes(_) | TxnOp::Txn(_)) | None => None,
     })
 }
 
-/// Whether an operation can be executed on what is there.
+/// Checks whether an operation can execute on the given state.
 pub(super) fn check(
     asked: Option<&TxnOp>,
     sight: &Sight<'_>,
@@ -108,7 +108,7 @@ pub(super) fn check(
 ) -> Result<(), ProblemKind> {
     match asked {
         Some(TxnOp::Range(range)) if range.aside => {}
-        // The revision is wrong in every group, also in those that don't have the key.
+        // An invalid revision fails in every group, even those that do not own the key.
         Some(TxnOp::Range(range)) => {
             let found = range
                 .span
@@ -116,7 +116,7 @@ pub(super) fn check(
                 .map(|span| sight.find(span, range.revision, world));
             found.transpose()?;
         }
-        // Those of leases are found out when they are executed.
+        // Problems of lease steps are found during execution.
         Some(TxnOp::Lease(_)) => {}
         Some(TxnOp::Sequence(sequence)) if sight.is_mine(&sequence.counter) => {
             numbers(sequence, world.keys.get(&sequence.counter))?;
@@ -239,7 +239,7 @@ fn count(
     Ok(Sequenced { key, first })
 }
 
-/// A step of a lease; `None`: of one that is at home in another group.
+/// Executes a lease step. Returns `None` if the lease is homed in another group.
 fn lease(
     step: &LeaseStep,
     sight: &Sight<'_>,

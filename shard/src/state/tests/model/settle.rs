@@ -1,4 +1,4 @@
-//! The decision of a transaction over groups that this one hasn't prepared.
+//! The model of Settle: deciding a cross-group transaction that this group has not prepared.
 
 use caucus_api::TxnOp;
 use caucus_api::shard::{
@@ -12,7 +12,7 @@ use super::ops::{self, World};
 use super::sight::{self, Sight};
 use super::steps::{Numbered, committed, problem, reads_or_removes, walk};
 
-/// In the order in which groups tell what they have found.
+/// Collects the compares in the order in which groups report their results.
 fn compares<'t>(tree: &'t Txn, all: &mut Vec<&'t Compare>) {
     all.extend(&tree.compares);
     for operation in tree.then.iter().chain(&tree.otherwise) {
@@ -22,10 +22,10 @@ fn compares<'t>(tree: &'t Txn, all: &mut Vec<&'t Compare>) {
     }
 }
 
-/// What is wrong on a way, with its place among what is told of: writes come first.
+/// The problems on a path, each with its reporting order: writes come first.
 type Wrong = Vec<((bool, usize), Problem)>;
 
-/// What all groups together have found of the compares.
+/// Merges the compare results of all groups.
 fn sum(mut own: Vec<Compared>, parts: &[Part]) -> Vec<Compared> {
     for part in parts {
         for (sum, theirs) in own.iter_mut().zip(&part.compared) {
@@ -38,7 +38,7 @@ fn sum(mut own: Vec<Compared>, parts: &[Part]) -> Vec<Compared> {
     own
 }
 
-/// Executes the chosen operations; the answers, or the problem to be told of.
+/// Executes the chosen operations. Returns their responses or the problem to report.
 fn execute(
     sight: &Sight<'_>,
     chosen: &[Numbered<'_>],

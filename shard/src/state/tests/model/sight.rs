@@ -1,4 +1,4 @@
-//! The group as a transaction sees it, and the findings of its compares and reads there.
+//! A transaction's view of the group, with the results of its compares and reads.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use caucus_ring::VnodeSet;
 use super::ops::World;
 use super::{Fault, Model};
 
-/// A group before a transaction, and which of its vnodes the transaction may touch.
+/// A group's state before a transaction, and the vnodes that the transaction may access.
 pub(super) struct Sight<'m> {
     pub(super) model: &'m Model,
     pub(super) mine: &'m VnodeSet,
@@ -27,7 +27,7 @@ impl Sight<'_> {
         self.mine.contains(self.model.vnode(key))
     }
 
-    /// Whether a key is of a span, as far as this group has a part in it.
+    /// Whether a key is in this group's share of a span.
     fn covers(&self, span: &Span, key: &Bytes) -> bool {
         if !span.range {
             return *key == span.start && self.is_mine(key);
@@ -37,7 +37,7 @@ impl Sight<'_> {
         inside && self.is_mine(key) && named.contains(self.model.vnode(key))
     }
 
-    /// The records of a span as they are in a world, or as they were.
+    /// Returns the records of a span, either in `world` or at an earlier revision.
     pub(super) fn find(&self, span: &Span, at: i64, world: &World) -> Result<Found, ProblemKind> {
         let model = self.model;
         let compacted = match model.has(Fault::NeverCompacted) {
@@ -62,7 +62,7 @@ impl Sight<'_> {
         Ok(was.collect())
     }
 
-    /// The findings of a compare in this group.
+    /// Evaluates a compare in this group.
     fn look(&self, compare: &Compare, world: &World) -> Result<Compared, ProblemKind> {
         let Some(span) = &compare.span else {
             return Ok(Compared::default());
@@ -74,7 +74,7 @@ impl Sight<'_> {
         })
     }
 
-    /// The same of all compares of a tree.
+    /// Evaluates all compares of a tree in this group.
     pub(super) fn look_all(&self, tree: &Txn, world: &World) -> Result<Vec<Compared>, ProblemKind> {
         let own = tree
             .compares
@@ -89,12 +89,12 @@ impl Sight<'_> {
         Ok(all)
     }
 
-    /// Whether a compare holds where this group is all there is.
+    /// Whether a compare holds in a single-group transaction.
     pub(super) fn holds(&self, compare: &Compare, world: &World) -> Result<bool, ProblemKind> {
         Ok(holds(compare, &self.look(compare, world)?))
     }
 
-    /// The answer of a read of a range where this group is all there is.
+    /// Returns the response to a range read in a single-group transaction.
     pub(super) fn read(&self, range: &RangeRead, world: &World) -> Result<Ranged, ProblemKind> {
         let Some(span) = &range.span else {
             return Ok(Ranged::default());
@@ -134,7 +134,7 @@ impl Sight<'_> {
         Ok(Ranged { items, count, more })
     }
 
-    /// The part of this group in an answer of several: all that may be in it.
+    /// Returns this group's share of a cross-group range read: every item that may be in the merged response.
     pub(super) fn share(&self, range: &RangeRead, world: &World) -> Result<Ranged, ProblemKind> {
         let mut share = self.share_with_values(range, world)?;
         // The merge needs values only to sort by them.
@@ -171,13 +171,13 @@ impl Sight<'_> {
     }
 }
 
-/// Whether a compare holds by what all groups have found.
+/// Whether a compare holds, given the merged results of all groups.
 pub(super) fn holds(compare: &Compare, found: &Compared) -> bool {
     match &compare.target {
         None => false,
         Some(Target::Count(count)) => related(compare.relation(), found.keys.cmp(count)),
         Some(Target::Value(_) | Target::Number(_)) if found.keys == 0 => false,
-        // A key that isn't there has the version 0, and so on.
+        // A missing key compares as a record whose fields are all 0.
         Some(_) if found.keys == 0 => fits(compare, &Record::default()),
         Some(_) => !found.failed,
     }
@@ -190,7 +190,7 @@ fn item((key, record): (Bytes, Record)) -> Item {
     }
 }
 
-/// Whether only the first keys count, whatever the order is by.
+/// Whether only the first keys of the range matter, regardless of the sort target.
 fn first_only(range: &RangeRead) -> bool {
     range.order() == Order::Unsorted && range.filter.is_none() && range.limit > 0
 }
@@ -206,7 +206,7 @@ fn passes(filter: Option<&Filter>, item: &Item) -> bool {
     !low && !high
 }
 
-/// Equals stay in the order of keys.
+/// Sorts items. Ties stay in key order.
 fn order(range: &RangeRead, items: &mut [Item]) {
     let by = |item: &Item| {
         let record = item.record.clone().unwrap_or_default();
@@ -252,7 +252,7 @@ fn related(relation: Relation, ordering: Ordering) -> bool {
     )
 }
 
-/// The number that a value is: the one that is written so.
+/// Parses a value as an integer in canonical form.
 pub(super) fn number_of(value: &[u8]) -> Option<i64> {
     let text = std::str::from_utf8(value).ok()?;
     let number: i64 = text.parse().ok()?;

@@ -1,4 +1,4 @@
-//! Transactions: of one group, and step by step over several.
+//! The model of single-group transactions and of the steps of cross-group ones.
 
 use bytes::Bytes;
 use caucus_api::shard::{
@@ -16,7 +16,7 @@ use super::{Fault, Model};
 /// An operation with its number in the tree.
 pub(super) type Numbered<'t> = (u32, Option<&'t TxnOp>);
 
-/// Goes through a tree; `holds` says of each transaction that is reached whether its compares hold.
+/// A traversal of a tree. `holds` decides, for each transaction that is reached, whether its compares hold.
 pub(super) struct Walk<'t, 'f> {
     number: u32,
     all: Vec<Numbered<'t>>,
@@ -74,7 +74,7 @@ pub(super) fn reads_or_removes((_, asked): &Numbered<'_>) -> bool {
 }
 
 impl Model {
-    /// A transaction that is all in this group. `named`: it has an id.
+    /// Executes a single-group transaction. `named` means that it has a request id.
     pub(super) fn transact(
         &mut self,
         write: &Write,
@@ -117,7 +117,7 @@ impl Model {
         Ok(Verdict::Txn(done))
     }
 
-    /// All vnodes that a tree of this group touches.
+    /// Collects the vnodes that a single-group transaction accesses.
     fn vnodes_of(&self, tree: &Txn, all: &mut VnodeSet) -> Result<(), Refusal> {
         let spans = |span: Option<&Span>, all: &mut VnodeSet| {
             let Some(span) = span else { return Ok(()) };
@@ -157,7 +157,7 @@ impl Model {
         prepare.coordinator == self.group
     }
 
-    /// The vnodes of a transaction over groups that are this group's.
+    /// Returns this group's vnodes in a cross-group transaction.
     pub(super) fn share(&self, prepare: &Prepare) -> Option<VnodeSet> {
         let mut participants = prepare.participants.iter();
         let own = participants.find(|participant| participant.group == self.group)?;
@@ -245,7 +245,7 @@ impl Model {
             .seen(&id, attempt.fingerprint, self.fault)
             .is_some()
         {
-            // The same request was executed, or given up, since this was prepared.
+            // The same request was executed or abandoned since this attempt was prepared.
             self.attempts.remove(&decide.attempt);
             return Err(Refusal::Aborted);
         }
@@ -272,7 +272,7 @@ impl Model {
             false => commit.revision,
         };
         if commit.revision <= attempt.floor {
-            // It had ended, and was prepared again by what was under way for long.
+            // The attempt had already committed, and a delayed duplicate prepared it again.
             self.attempts.remove(&commit.attempt);
             return Ok(committed(commit.revision, &commit.path, None));
         }
@@ -282,7 +282,7 @@ impl Model {
         Ok(committed(commit.revision, &commit.path, answers))
     }
 
-    /// Executes what was decided. What can't be executed is left out, and then nobody knows the answers.
+    /// Executes a decided transaction. An operation that fails is skipped, and the responses are then unavailable.
     fn finish(&mut self, prepare: &Prepare, path: &[bool], revision: u64) -> Option<Vec<Answer>> {
         let tree = prepare.txn.clone().unwrap_or_default();
         let mine = self.share(prepare).unwrap_or_default();
@@ -336,7 +336,7 @@ pub(super) fn committed(revision: u64, path: &[bool], answers: Option<Vec<Answer
     }
 }
 
-/// Executes a transaction where this group is all there is.
+/// Executes a transaction that involves only this group.
 fn alone(
     sight: &Sight<'_>,
     tree: &Txn,
@@ -356,7 +356,7 @@ fn alone(
         match ops::execute(numbered.1, sight, after, true) {
             Ok(answer) => answers.push(Answer { answer }),
             Err(kind) => {
-                // What is wrong from the beginning is told of first, and of that writes first.
+                // Problems in the initial state are reported first, and among those, writes before reads.
                 let mut wrong: Vec<_> = walk
                     .chosen
                     .iter()
@@ -378,7 +378,7 @@ fn alone(
     })
 }
 
-/// All that can't be executed, wherever the path leads: each operation after those before it.
+/// Returns the problems of all operations on any path, trying each operation after its predecessors.
 fn problems(sight: &Sight<'_>, tree: &Txn, world: &World) -> Vec<Problem> {
     let mut trial = Trial {
         sight,
@@ -396,14 +396,14 @@ struct Trial<'s> {
 }
 
 impl Trial<'_> {
-    /// `doubts`: the writes that may have happened or not; also its own, when this is over.
+    /// Tries a tree. `doubts` holds the writes that may or may not have happened, including the tree's own on return.
     fn go(&mut self, tree: &Txn, world: &mut World, doubts: &mut Vec<Touch>) {
         for (operations, taken) in [(&tree.then, true), (&tree.otherwise, false)] {
             let (mut here, mut open) = (world.clone(), doubts.clone());
             for operation in operations {
                 self.one(operation.operation.as_ref(), &mut here, &mut open);
             }
-            // Without compares one of the two is certain.
+            // Without compares, the `then` branch is always taken.
             if tree.compares.is_empty() && taken {
                 (*world, *doubts) = (here, open);
             }

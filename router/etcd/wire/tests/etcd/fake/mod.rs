@@ -1,5 +1,4 @@
-//! An implementation of the Watch and Lease services with nothing behind it, whose answers tell what
-//! reached it.
+//! A fake of the Watch and Lease services, whose responses reflect the requests that it received.
 
 use std::pin::Pin;
 
@@ -16,24 +15,24 @@ use tonic::{Request, Response, Status, Streaming};
 
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// The id of a watch whose cancellation is refused with an error.
+/// The watch id whose cancellation fails with an error.
 pub(crate) const REFUSED: i64 = 404;
 
-/// An event of a stream of watches.
+/// An event that the fake observed on a watch stream.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Seen {
-    /// A cancellation came that has no answer: that of watch 0.
+    /// The cancellation of watch 0 arrived, which gets no response.
     Cancelled,
-    /// Its answers are dropped.
+    /// The response stream was dropped.
     Dropped,
 }
 
-/// Tells what it sees.
+/// The fake server, which reports the events that it observes.
 pub(crate) struct Fake {
     pub(crate) seen: UnboundedSender<Seen>,
 }
 
-/// Tells when it is dropped.
+/// Reports when it is dropped.
 struct Guard(UnboundedSender<Seen>);
 
 impl Guard {
@@ -76,7 +75,7 @@ fn answer(request: Result<pb::WatchRequest, Status>) -> Result<pb::WatchResponse
     Ok(answer)
 }
 
-/// A service of which only what stands behind the table is there.
+/// Implements a service whose listed methods are unimplemented. The trailing block provides the others.
 macro_rules! partly {
     (
         $service:ident;
@@ -97,7 +96,7 @@ macro_rules! partly {
 impl Watch for Fake {
     type WatchStream = Answers<pb::WatchResponse>;
 
-    /// An answer to each request, one with an event when the requests have ended, and then no end.
+    /// Responds to each request, sends one event when the request stream ends, and then stays open.
     async fn watch(
         &self,
         request: Request<Streaming<pb::WatchRequest>>,
@@ -150,7 +149,7 @@ partly! {
     {
         type ObserveStream = Answers<election::LeaderResponse>;
 
-        /// Two leaders and an error, which is all where the election has no name.
+        /// Returns two leaders followed by an error. An election without a name returns only the error.
         async fn observe(
             &self,
             request: Request<election::LeaderRequest>,
@@ -163,7 +162,7 @@ partly! {
             let leader = || Ok(election::LeaderResponse::default());
             let answers = stream::iter((0..leaders).map(move |_| leader()));
             let error = stream::iter([Err(Status::unavailable("gone"))]);
-            // What follows an error isn't an answer.
+            // The gateway must stop at the error, although the stream stays open.
             let answers = answers.chain(error).chain(stream::pending());
             Ok(Response::new(Box::pin(answers)))
         }

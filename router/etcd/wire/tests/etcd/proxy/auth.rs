@@ -1,4 +1,4 @@
-//! The service of users and roles.
+//! The proxy of the Auth service.
 
 use caucus_etcd::etcdserverpb as pb;
 use pb::auth_server::Auth;

@@ -1,4 +1,4 @@
-//! The services of watches, leases, locks and elections.
+//! The proxies of the Watch, Lease, Lock and Election services.
 
 use caucus_etcd::etcdserverpb as pb;
 use caucus_etcd::v3electionpb as election;
@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::Proxy;
 
-/// Requests up to an error: a client has none to send.
+/// Returns the requests up to the first error, because a client stream cannot carry errors.
 fn whole<T: Send + 'static>(requests: Streaming<T>) -> impl Stream<Item = T> + Send {
     let known = requests.map(Result::ok);
     known

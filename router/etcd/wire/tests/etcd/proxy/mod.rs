@@ -1,4 +1,4 @@
-//! An implementation of the services that asks another server over gRPC.
+//! An implementation of the services that forwards to another server over gRPC.
 
 use caucus_etcd::etcdserverpb as pb;
 use caucus_etcd::v3electionpb::election_client::ElectionClient;
@@ -15,7 +15,7 @@ use pb::watch_client::WatchClient;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
-/// A service whose requests go to the same method of a client; behind the table stands all else that it has.
+/// Implements a service by forwarding the listed methods to a client. The trailing block provides the other items.
 macro_rules! relayed {
     (
         $service:ident by $client:ident;

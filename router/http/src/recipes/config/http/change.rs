@@ -1,4 +1,4 @@
-//! Publications.
+//! Handlers that publish configuration.
 
 use bytes::Bytes;
 use caucus_api::ConditionKind;
@@ -18,11 +18,11 @@ use crate::reply::{self, Answer};
 use crate::value::{self, given};
 use crate::{condition, media};
 
-/// Paths of one publication.
+/// The maximum number of paths per publication.
 const EDITS_MAX: usize = 64;
-/// Bytes of an author, and of a comment.
+/// The maximum length of an author or a comment.
 const TEXT_BYTES_MAX: usize = 4096;
-/// Bytes of a value.
+/// The maximum size of a value.
 const VALUE_BYTES_MAX: usize = 1 << 20;
 
 pub(super) const PARAMS: &[&str] = &["timeout", "author", "comment", "if_version"];
@@ -73,7 +73,7 @@ pub(super) async fn set(call: Call<'_>, path: Path) -> Result<Answer, Problem> {
         None => media::BYTES.to_owned(),
         Some(given) => given
             .to_str()
-            .map_err(|_| Problem::new(Code::BadContentType, "a content type is ASCII text"))?
+            .map_err(|_| Problem::new(Code::BadContentType, "the content type must be ASCII"))?
             .to_owned(),
     };
     let body = call.payload.read().await?;
@@ -91,7 +91,8 @@ pub(super) async fn delete(call: Call<'_>, path: Path) -> Result<Answer, Problem
 pub(super) async fn rollback(call: Call<'_>, path: Path) -> Result<Answer, Problem> {
     let params = call.params(ROLLBACK_PARAMS)?;
     let version = params.number("rollback", 1..=usize::MAX >> 1)?;
-    let version = version.ok_or_else(|| invalid("a POST says which version with `rollback`"))?;
+    let version =
+        version.ok_or_else(|| invalid("POST requires the `rollback` parameter with a version"))?;
     let edit = Edit::Rollback(version as u64);
     one(call, &params, path, edit, b"").await
 }
@@ -135,7 +136,7 @@ fn is(version: u64) -> Expect {
     Expect::Is(vec![version])
 }
 
-/// The version at which the path must be, if that matters: `if_version`, or a condition of HTTP.
+/// Returns the precondition from `if_version` or from a conditional header, if any.
 fn expected(call: &Call<'_>, params: &Params<'_>) -> Result<Option<Expect>, Problem> {
     let wanted = params.number("if_version", 0..=usize::MAX >> 1)?;
     let condition = condition::of_write(&call.parts.headers)?.and_then(|condition| condition.kind);
@@ -148,7 +149,7 @@ fn expected(call: &Call<'_>, params: &Params<'_>) -> Result<Option<Expect>, Prob
             ConditionKind::RevisionIsNot(versions) => Expect::IsNot(versions.revisions),
         })),
         (Some(_), Some(_)) => Err(invalid(
-            "a publication has `if_version` or a condition in its header, not both",
+            "`if_version` and conditional headers are mutually exclusive",
         )),
     }
 }
@@ -157,7 +158,7 @@ fn check_size(value: &[u8]) -> Result<(), Problem> {
     match value.len() > VALUE_BYTES_MAX {
         true => Err(Problem::new(
             Code::ValueTooLarge,
-            format!("a value has at most {VALUE_BYTES_MAX} bytes"),
+            format!("a value may have at most {VALUE_BYTES_MAX} bytes"),
         )),
         false => Ok(()),
     }
@@ -167,20 +168,22 @@ fn check_texts(publication: &Publication) -> Result<(), Problem> {
     let long = |text: &String| text.len() > TEXT_BYTES_MAX;
     match long(&publication.author) || long(&publication.comment) {
         true => Err(invalid(format!(
-            "`author` and `comment` have at most {TEXT_BYTES_MAX} bytes each"
+            "`author` and `comment` may have at most {TEXT_BYTES_MAX} bytes each"
         ))),
         false => Ok(()),
     }
 }
 
-/// `POST /v1/config`.
+/// Handles `POST /v1/config`.
 pub(super) async fn publish(call: Call<'_>) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(TIMEOUT)?)?;
     let body = call.payload.read().await?;
     let asked: PublishBody<'_> = body::parse_any(&body)?;
     let count = asked.set.len() + asked.delete.len();
     if !(1..=EDITS_MAX).contains(&count) || body.len() > REQUEST_BYTES_MAX {
-        return Err(invalid(format!("a publication has 1 to {EDITS_MAX} paths")));
+        return Err(invalid(format!(
+            "a publication must have 1 to {EDITS_MAX} paths"
+        )));
     }
     let mut publication = Publication {
         author: asked.author,
@@ -203,7 +206,7 @@ pub(super) async fn publish(call: Call<'_>) -> Result<Answer, Problem> {
     let mut paths: Vec<&Path> = publication.edits.iter().map(|(path, ..)| path).collect();
     paths.sort_unstable();
     if paths.windows(2).any(|pair| pair[0] == pair[1]) {
-        return Err(invalid("a path stands in a publication once"));
+        return Err(invalid("a path may appear only once in a publication"));
     }
     let name = call.idempotency_key(&body)?;
     let published = config::publish(call.router, &publication, name, deadline).await?;

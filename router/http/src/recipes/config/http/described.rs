@@ -1,4 +1,4 @@
-//! The operations, as the API's description has them.
+//! The OpenAPI description of the configuration routes.
 
 use super::{change, show, watch};
 use crate::call::TIMEOUT;
@@ -9,7 +9,7 @@ use crate::recipes::listing;
 const ALL: &str = "/v1/config";
 const PATH: &str = "/v1/config/{path}";
 
-/// What is said of a version.
+/// Adds the fields of a version's metadata.
 fn meta(fields: Fields) -> Fields {
     let meta = fields.numbers("version? time_ms?");
     meta.texts("author? comment?").booleans("deleted?")
@@ -37,7 +37,7 @@ fn of_all() -> Vec<Operation> {
         openapi::get(
             "list_config",
             ALL,
-            "The namespaces, or layers over each other",
+            "Lists namespaces, or merges layers into an effective configuration",
         )
         .query(listing::PARAMS)
         .query(show::EFFECTIVE_PARAMS)
@@ -49,7 +49,7 @@ fn of_all() -> Vec<Operation> {
         openapi::post(
             "publish_config",
             ALL,
-            "Publishes many paths at one revision, or none",
+            "Publishes several paths atomically",
         )
         .query(TIMEOUT)
         .takes::<change::PublishBody<'_>>()
@@ -62,7 +62,7 @@ fn of_all() -> Vec<Operation> {
     ]
 }
 
-/// Whatever is asked for by a parameter: there is one for each kind of answer.
+/// Describes `GET`, whose query parameters select the kind of response.
 fn read() -> Operation {
     let listed = fields().list("entries", entry().named("ConfigValue"));
     let versions = meta(fields()).named("ConfigVersion");
@@ -92,7 +92,7 @@ fn read() -> Operation {
     openapi::get(
         "get_config",
         PATH,
-        "A value, all values below a path, or what a parameter asks for",
+        "Reads a value, a prefix, a history, a diff or a policy, or watches for changes",
     )
     .query(show::ONE_PARAMS)
     .query(show::HISTORY_PARAMS)
@@ -103,7 +103,7 @@ fn read() -> Operation {
     .param(
         "limit",
         openapi::range(1..=show::PAGE_MAX),
-        "values or versions of a page",
+        "the maximum number of values or versions per page",
     )
     .conditional()
     .resumed()
@@ -122,7 +122,7 @@ fn policy() -> serde_json::Value {
 const CHANGES: &[Code] = &[
     Code::BadContentType,
     Code::KeyNotFound,
-    // A namespace has no value.
+    // Returned for a namespace, which has no value.
     Code::MethodNotAllowed,
     Code::NoVersion,
     Code::OtherVersion,
@@ -140,7 +140,10 @@ fn changes() -> Vec<Operation> {
     let change = |operation: Operation| operation.conditional().named().fails(CHANGES);
     vec![
         change(openapi::put("set_config", PATH, "Publishes a new version"))
-            .more("With `policy` the body is `{versions_max, age_seconds_max}`, for a namespace.")
+            .more(
+                "With `policy`, the request sets a namespace's retention policy and the body is \
+             `{versions_max, age_seconds_max}`.",
+            )
             .query(change::PARAMS)
             .query(show::POLICY_PARAMS)
             .takes_value()
@@ -148,14 +151,14 @@ fn changes() -> Vec<Operation> {
         change(openapi::delete(
             "delete_config",
             PATH,
-            "Publishes that there is no value",
+            "Publishes the deletion of a value",
         ))
         .query(change::PARAMS)
         .gives(200, published()),
         change(openapi::post(
             "roll_back_config",
             PATH,
-            "Publishes the value of an old version",
+            "Republishes the value of an old version",
         ))
         .query(change::ROLLBACK_PARAMS)
         .needs("rollback")

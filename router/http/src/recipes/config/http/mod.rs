@@ -1,18 +1,18 @@
-//! `/v1/config/{path}`: configuration with its versions. What isn't said by the method is said by one parameter without
-//! a value, so that a path may be any.
+//! The HTTP API of configuration, at `/v1/config/{path}`. Operations are selected by the method and by a query
+//! parameter rather than a path suffix, so that no path is reserved.
 //!
 //! ```text
-//!  GET    path                        the value and its newest version; ?version=N one that was
-//!  PUT    path                        a new version (?author, ?comment, ?if_version; the version is the ETag)
-//!  DELETE path                        the same
+//!  GET    path                        the current value and version; ?version=N reads an older one
+//!  PUT    path                        publishes a new version (?author, ?comment, ?if_version; the version is the ETag)
+//!  DELETE path                        publishes a deletion, with the same parameters
 //!  GET    path?history                versions, newest first (?limit, ?before)
-//!  GET    path?diff=2..5              what differs between two versions
-//!  POST   path?rollback=2             a new version with what was there at an old one
-//!  GET    prefix/                     all values below it (?limit, ?after)
-//!  GET    prefix/?watch, path?watch   a stream: what there is, then each publication
-//!  GET    namespace?policy, PUT       how many versions are kept, and how long
-//!  POST   /v1/config                  {"author", "comment", "set": […], "delete": […]}: all at once
-//!  GET    /v1/config?effective=a,b,c  layers over each other, the last on top
+//!  GET    path?diff=2..5              the diff between two versions
+//!  POST   path?rollback=2             republishes an old version as a new one
+//!  GET    prefix/                     all values under the prefix (?limit, ?after)
+//!  GET    prefix/?watch, path?watch   streams the current state, then each publication
+//!  GET    namespace?policy, PUT       the retention policy
+//!  POST   /v1/config                  {"author", "comment", "set": […], "delete": […]}: publishes atomically
+//!  GET    /v1/config?effective=a,b,c  merges layers; later ones take precedence
 //!  GET    /v1/config                  the namespaces
 //! ```
 
@@ -63,7 +63,7 @@ pub(crate) async fn handle(call: Call<'_>) -> Result<Response<reply::Body>, Prob
     answer.map(reply::whole)
 }
 
-/// A path in a body.
+/// Parses the path of a value in a request body.
 fn path(text: &str) -> Result<Path, Problem> {
     let path = Path::parse(text).filter(Path::is_value);
     path.ok_or_else(bad_path)
@@ -71,7 +71,8 @@ fn path(text: &str) -> Result<Path, Problem> {
 
 fn bad_path() -> Problem {
     invalid(
-        "a path is `namespace/segment/…`: UTF-8 without empty segments and control characters, up to 1024 bytes",
+        "a path must have the form `namespace/segment/…`: up to 1024 bytes of UTF-8, without empty \
+         segments or control characters",
     )
 }
 

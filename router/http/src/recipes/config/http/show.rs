@@ -1,4 +1,4 @@
-//! Published values, of now and before.
+//! Handlers that read current values and past versions.
 
 use caucus_recipes::config::{self, Difference, Entry, Error, Meta, Path, Policy};
 use http::{Method, StatusCode};
@@ -11,12 +11,12 @@ use crate::params::{self, impossible};
 use crate::problem::{Problem, invalid};
 use crate::reply::{self, Answer};
 
-/// Values of a page, or versions.
+/// The maximum number of values or versions per page.
 pub(super) const PAGE_MAX: usize = 1000;
 const PAGE_DEFAULT: usize = 100;
-/// Layers of an effective configuration.
+/// The maximum number of layers in an effective configuration.
 const LAYERS_MAX: usize = 16;
-/// Versions that a policy may keep.
+/// The maximum number of versions that a policy may retain.
 const VERSIONS_MAX: u64 = 10_000;
 
 pub(super) const ONE_PARAMS: &[&str] = &["timeout", "version"];
@@ -35,7 +35,7 @@ struct PolicyBody {
     age_seconds_max: Option<u64>,
 }
 
-/// A value as it is, or as a version had it. Its version is its ETag.
+/// Returns the current value or a given version. The version is the ETag.
 pub(super) async fn one(call: Call<'_>, path: &Path) -> Result<Answer, Problem> {
     let params = call.params(ONE_PARAMS)?;
     let deadline = call.deadline(&params)?;
@@ -153,7 +153,7 @@ pub(super) async fn list(call: Call<'_>, prefix: &Path) -> Result<Answer, Proble
         Some(after) => {
             let after = path(after)?;
             if !after.is_in(prefix) {
-                return Err(invalid(format!("`after` is a path below `{prefix}`")));
+                return Err(invalid(format!("`after` must be a path under `{prefix}`")));
             }
             Some(after)
         }
@@ -186,12 +186,12 @@ fn write_entry(object: &mut Object<'_>, entry: &Entry) {
 pub(super) async fn effective(call: Call<'_>) -> Result<Answer, Problem> {
     let params = call.params(EFFECTIVE_PARAMS)?;
     let deadline = call.deadline(&params)?;
-    // A comma that belongs to a path is percent-encoded, so it is looked for before that is decoded.
+    // Split before decoding, because a comma inside a path is percent-encoded.
     let given = params.raw("effective").unwrap_or_default();
     let layers: Result<Vec<Path>, Problem> = given.split(',').map(layer).collect();
     let layers = layers?;
     if layers.len() > LAYERS_MAX {
-        return Err(invalid(format!("there are at most {LAYERS_MAX} layers")));
+        return Err(invalid(format!("at most {LAYERS_MAX} layers are allowed")));
     }
     let (merged, revision) = config::effective(call.router, &layers, deadline).await?;
     Ok(reply::object_at(revision, |object| {
@@ -212,7 +212,7 @@ fn layer(encoded: &str) -> Result<Path, Problem> {
 pub(super) async fn policy(mut call: Call<'_>, path: &Path) -> Result<Answer, Problem> {
     let deadline = call.deadline(&call.params(POLICY_PARAMS)?)?;
     if path.to_string() != path.namespace() {
-        return Err(invalid("a policy is that of a namespace"));
+        return Err(invalid("a policy applies only to a whole namespace"));
     }
     let (router, namespace) = (call.router, path.namespace());
     let policy = match *call.method() {
@@ -226,7 +226,7 @@ pub(super) async fn policy(mut call: Call<'_>, path: &Path) -> Result<Answer, Pr
             };
             if !(1..=VERSIONS_MAX).contains(&policy.versions_max) {
                 return Err(invalid(format!(
-                    "`versions_max` is a number from 1 to {VERSIONS_MAX}"
+                    "`versions_max` must be a number from 1 to {VERSIONS_MAX}"
                 )));
             }
             config::set_policy(router, namespace, &policy, deadline).await?;

@@ -1,4 +1,4 @@
-//! Publications below a path, as a stream.
+//! Streams the publications under a path.
 
 use std::collections::BTreeMap;
 
@@ -18,14 +18,14 @@ use crate::reply;
 
 pub(super) const PARAMS: &[&str] = &["timeout", "watch"];
 
-/// Values of one message of the state.
+/// The maximum number of values per `state` message.
 const STATE_MAX: usize = 1000;
 
 pub(super) async fn begin(call: Call<'_>, path: Path) -> Result<Response<reply::Body>, Problem> {
     let deadline = call.deadline(&call.params(PARAMS)?)?;
     let granted = call.router.granted(deadline).await?;
     let last = frames::last_event_id(call.parts)?.map(Revision);
-    // An id that is still to come is another store's.
+    // An ID from the future belongs to another store, so ignore it.
     let resumed = last.filter(|last| *last <= granted);
     let at = resumed.unwrap_or(granted);
     let watching = Watching {
@@ -42,21 +42,22 @@ pub(super) async fn begin(call: Call<'_>, path: Path) -> Result<Response<reply::
     Ok(reply::streamed(answer))
 }
 
-/// First the values in messages of some each, then a message for each publication. Who comes back with the id of the
-/// last message gets what was published since; if that is compacted, or without an id, the values again.
+/// A stream that sends the current values in pages, then one message per publication. A client that resumes with its
+/// last message ID receives the publications since then. Without an ID, or if that revision is compacted, it receives
+/// the current values again.
 struct Watching {
     watch: Watch,
     path: Path,
     router: Frontend,
-    /// The part of the state that is to be told; `None`: all of it is.
+    /// The position in the snapshot; `None` once the snapshot is complete.
     state: Option<State>,
 }
 
-/// The part of the state that has been told.
+/// The position in a snapshot that is being sent.
 struct State {
-    /// As of when it is told; `None`: as it is now, as what was to be told next is compacted.
+    /// The snapshot's revision. `None` starts a new snapshot, because the next events were compacted.
     at: Option<Revision>,
-    /// The last path that was.
+    /// The last path sent.
     after: Option<Path>,
 }
 
@@ -70,7 +71,7 @@ impl State {
 }
 
 impl Watching {
-    /// Tells the next values.
+    /// Sends the next page of the snapshot.
     async fn tell_state(&mut self, state: State, frames: &mut Frames) -> Result<(), Error> {
         let deadline = Instant::now() + self.router.options().timeout;
         let at = match state.at {
@@ -90,7 +91,7 @@ impl Watching {
             deadline,
         );
         let listed = listed.await?;
-        // Before the last message there is nothing to come back to.
+        // Only the last message has an ID, because a partial snapshot cannot be resumed.
         let id = (!listed.more).then_some(at.0);
         frames.message("state", id, |object| {
             write_entries(object, &listed.entries);

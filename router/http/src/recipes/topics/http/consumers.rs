@@ -1,4 +1,4 @@
-//! Durable consumers.
+//! Handlers for durable consumers.
 
 use std::time::Duration;
 
@@ -16,20 +16,20 @@ use crate::json::Object;
 use crate::problem::{Problem, invalid};
 use crate::reply::{self, Answer};
 
-/// Seconds that messages may be with a member.
+/// The maximum visibility timeout in seconds.
 const VISIBLE_S_MAX: f64 = 43_200.0;
 const VISIBLE_S_DEFAULT: f64 = 30.0;
-/// Messages of a page.
+/// The default number of messages per page.
 const PAGE_DEFAULT: usize = 100;
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "ConsumerMake")]
 pub(super) struct ConsumerBody {
-    /// `first`, `last` or an offset.
+    /// The start position: `first`, `last` or an offset.
     #[serde(default)]
     from: Value,
-    /// Each message goes to one member.
+    /// Whether each message is delivered to only one of several members.
     #[serde(default, deserialize_with = "or_default")]
     shared: bool,
 }
@@ -38,7 +38,7 @@ pub(super) struct ConsumerBody {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "ConsumerAck")]
 pub(super) struct AckBody {
-    /// All up to this one; of a shared consumer this one.
+    /// Acknowledges all messages up to this offset, or only this message for a shared consumer.
     #[serde(default)]
     offset: Option<u64>,
     #[serde(default)]
@@ -58,15 +58,15 @@ pub(super) struct SeekBody {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "ConsumerFetch")]
 pub(super) struct FetchBody {
-    /// Who takes them.
+    /// The name of the fetching member.
     member: String,
-    /// How many at most, 1 if it is missing.
+    /// The maximum number of messages. Defaults to 1.
     #[serde(default)]
     count: Option<usize>,
-    /// Seconds until others get what isn't acknowledged, 30 if it is missing.
+    /// The visibility timeout: the seconds until unacknowledged messages are redelivered. Defaults to 30.
     #[serde(default)]
     visible: Option<f64>,
-    /// Seconds to wait for messages.
+    /// The maximum wait for messages, in seconds.
     #[serde(default, deserialize_with = "or_default")]
     wait: f64,
 }
@@ -129,7 +129,7 @@ fn shown(call: &Call<'_>, name: &str, consumer: &Consumer, next: u64) -> Answer 
     })
 }
 
-/// The work of a consumer.
+/// Dispatches the operations of a consumer.
 pub(super) async fn work(
     call: Call<'_>,
     topic: &str,
@@ -152,7 +152,7 @@ async fn messages(call: Call<'_>, topic: &str, name: &str) -> Result<Answer, Pro
     let limit = params.number("limit", 1..=PAGE_MAX)?;
     let (consumer, _) = topics::consumer(call.router, topic, name, deadline).await?;
     if consumer.shared {
-        return Err(Error::Kind("a shared consumer's messages are fetched").into());
+        return Err(Error::Kind("a shared consumer must use `fetch`").into());
     }
     let from = Begin::Offset(consumer.acked);
     let limit = limit.unwrap_or(PAGE_DEFAULT);
@@ -168,7 +168,7 @@ async fn ack(mut call: Call<'_>, topic: &str, name: &str) -> Result<Answer, Prob
         (None, Some(from), Some(to)) if from <= to => (from, to.saturating_add(1)),
         _ => {
             return Err(invalid(
-                "either an `offset` or the first and the last offset, `from` and `to`, are acknowledged",
+                "specify either `offset`, or an inclusive range with `from` and `to`",
             ));
         }
     };
@@ -196,7 +196,7 @@ async fn fetch(mut call: Call<'_>, topic: &str, name: &str) -> Result<Answer, Pr
     let count = asked.count.unwrap_or(1);
     if !(1..=MESSAGES_MAX).contains(&count) {
         return Err(invalid(format!(
-            "`count` is a number from 1 to {MESSAGES_MAX}"
+            "`count` must be a number from 1 to {MESSAGES_MAX}"
         )));
     }
     let seconds = asked.visible.unwrap_or(VISIBLE_S_DEFAULT);
@@ -204,7 +204,7 @@ async fn fetch(mut call: Call<'_>, topic: &str, name: &str) -> Result<Answer, Pr
     let visible = visible.filter(|_| (0.1..=VISIBLE_S_MAX).contains(&seconds));
     let visible = visible.ok_or_else(|| {
         invalid(format!(
-            "`visible` is a number of seconds from 0.1 to {VISIBLE_S_MAX}"
+            "`visible` must be a number of seconds from 0.1 to {VISIBLE_S_MAX}"
         ))
     })?;
     let until = Instant::now() + wait(asked.wait)?;

@@ -1,4 +1,4 @@
-//! The operations, as the API's description has them.
+//! The OpenAPI description of the topic routes.
 
 use serde_json::{Value, json};
 
@@ -28,11 +28,11 @@ fn of_topics() -> Vec<Operation> {
         openapi::get(
             "get_topic",
             TOPIC,
-            "The offsets of a topic, and what is kept",
+            "Returns a topic's offsets and retention policy",
         )
         .query(TIMEOUT)
         .gives(200, status()),
-        openapi::put("set_topic", TOPIC, "Says what is kept")
+        openapi::put("set_topic", TOPIC, "Sets a topic's retention policy")
             .query(TIMEOUT)
             .takes::<TopicBody>()
             .gives(200, status()),
@@ -52,13 +52,13 @@ fn page() -> Value {
     page.numbers("after next").named("Messages")
 }
 
-/// Of both ways to subscribe.
+/// Returns the stream messages of both subscribe routes.
 fn told() -> [Value; 2] {
     let gone = fields().numbers("from first");
     [message("message", stored()), message("gone", gone)]
 }
 
-/// The first offset to read.
+/// Describes the `from` parameter, the first offset to read.
 fn from(operation: Operation) -> Operation {
     operation.param("from", text(), "`first`, `last` or an offset")
 }
@@ -67,21 +67,29 @@ fn of_messages() -> Vec<Operation> {
     const MESSAGES: &str = "/v1/topics/{topic}/messages";
     let (one, subscribe) = ("/v1/topics/{topic}/message", "/v1/topics/{topic}/subscribe");
     let published = || fields().numbers("first last revision").named("Published");
-    let read = openapi::get("read_messages", MESSAGES, "A page of messages")
+    let read = openapi::get("read_messages", MESSAGES, "Reads a page of messages")
         .query(messages::PAGE_PARAMS)
-        .param("limit", range(1..=messages::PAGE_MAX), "messages of a page");
-    let subscribe = openapi::get("subscribe", subscribe, "A stream of messages")
+        .param(
+            "limit",
+            range(1..=messages::PAGE_MAX),
+            "the maximum number of messages per page",
+        );
+    let subscribe = openapi::get("subscribe", subscribe, "Streams messages")
         .query(stream::AT_PARAMS)
         .resumed();
     vec![
         from(read).gives(200, page()).fails(OFFSETS),
-        openapi::post("publish_messages", MESSAGES, "Publishes messages together")
-            .query(TIMEOUT)
-            .takes::<messages::PublishBody<'_>>()
-            .example(json!({ "messages": [{ "value": "hello" }, { "key": "a", "value": 7 }] }))
-            .named()
-            .gives(201, published())
-            .fails(&[Code::BadContentType]),
+        openapi::post(
+            "publish_messages",
+            MESSAGES,
+            "Publishes a batch of messages atomically",
+        )
+        .query(TIMEOUT)
+        .takes::<messages::PublishBody<'_>>()
+        .example(json!({ "messages": [{ "value": "hello" }, { "key": "a", "value": 7 }] }))
+        .named()
+        .gives(201, published())
+        .fails(&[Code::BadContentType]),
         openapi::post("publish_message", one, "Publishes the body as one message")
             .query(messages::ONE_PARAMS)
             .takes_value()
@@ -105,13 +113,13 @@ fn of_consumers() -> Vec<Operation> {
         openapi::get(
             "list_consumers",
             "/v1/topics/{topic}/consumers",
-            "Durable consumers",
+            "Lists durable consumers",
         )
         .gives(200, all),
-        openapi::get("get_consumer", CONSUMER, "How far a consumer is")
+        openapi::get("get_consumer", CONSUMER, "Returns a consumer's progress")
             .gives(200, consumer().named("Consumer"))
             .fails(&[Code::NoConsumer]),
-        openapi::put("make_consumer", CONSUMER, "Makes a durable consumer")
+        openapi::put("make_consumer", CONSUMER, "Creates a durable consumer")
             .takes::<consumers::ConsumerBody>()
             .example(json!({ "from": "first" }))
             .gives(201, consumer().named("Consumer"))
@@ -137,22 +145,30 @@ fn of_their_work() -> Vec<Operation> {
         openapi::get(
             "consume_messages",
             read,
-            "Messages from what is acknowledged on",
+            "Reads messages from the first unacknowledged offset",
         )
         .query(consumers::PAGE_PARAMS)
-        .param("limit", range(1..=messages::PAGE_MAX), "messages of a page")
+        .param(
+            "limit",
+            range(1..=messages::PAGE_MAX),
+            "the maximum number of messages per page",
+        )
         .gives(200, page()),
-        openapi::get("consume_stream", subscribe, "The same as a stream")
-            .query(stream::AS_PARAMS)
-            .resumed()
-            .streams(told()),
-        openapi::post("acknowledge", ack, "Acknowledges all up to an offset")
+        openapi::get(
+            "consume_stream",
+            subscribe,
+            "Streams messages from the first unacknowledged offset",
+        )
+        .query(stream::AS_PARAMS)
+        .resumed()
+        .streams(told()),
+        openapi::post("acknowledge", ack, "Acknowledges messages up to an offset")
             .query(TIMEOUT)
             .takes::<consumers::AckBody>()
             .example(json!({ "offset": 0 }))
             .gives(200, acked())
             .fails(&[Code::Acknowledged]),
-        openapi::post("seek", seek, "Goes to another offset")
+        openapi::post("seek", seek, "Moves a consumer to another offset")
             .query(TIMEOUT)
             .takes::<consumers::SeekBody>()
             .example(json!({ "offset": 0 }))
@@ -160,7 +176,7 @@ fn of_their_work() -> Vec<Operation> {
         openapi::post(
             "fetch_messages",
             fetch,
-            "Takes messages of a shared consumer",
+            "Fetches messages of a shared consumer",
         )
         .query(TIMEOUT)
         .takes::<consumers::FetchBody>()

@@ -1,4 +1,4 @@
-//! Messages: to publish them, and pages of them.
+//! Handlers that publish messages and read pages of them.
 
 use bytes::Bytes;
 use caucus_api::limits::PAGE_BYTES_MAX;
@@ -17,12 +17,12 @@ use crate::problem::{Code, Problem, invalid};
 use crate::reply::{self, Answer};
 use crate::value::{self, given};
 
-/// Messages of a page.
+/// The maximum number of messages per page.
 pub(super) const PAGE_MAX: usize = 10_000;
 const PAGE_DEFAULT: usize = 100;
 pub(super) const PAGE_PARAMS: &[&str] = &["timeout", "from", "limit", "key"];
 pub(super) const ONE_PARAMS: &[&str] = &["timeout", "key"];
-/// Bytes of a message's key.
+/// The maximum length of a message key.
 const KEY_BYTES_MAX: usize = 4096;
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
@@ -64,7 +64,7 @@ impl MessageBody<'_> {
 fn check_key(key: &[u8]) -> Result<(), Problem> {
     match key.len() > KEY_BYTES_MAX {
         true => Err(invalid(format!(
-            "a `key` has at most {KEY_BYTES_MAX} bytes"
+            "`key` may have at most {KEY_BYTES_MAX} bytes"
         ))),
         false => Ok(()),
     }
@@ -77,7 +77,7 @@ pub(super) async fn publish_many(call: Call<'_>, topic: &str) -> Result<Answer, 
     let asked: PublishBody<'_> = body::parse(&body)?;
     if !(1..=MESSAGES_MAX).contains(&asked.messages.len()) {
         return Err(invalid(format!(
-            "1 to {MESSAGES_MAX} messages are published at a time"
+            "a publication must have 1 to {MESSAGES_MAX} messages"
         )));
     }
     let messages = asked.messages.into_iter();
@@ -96,7 +96,7 @@ pub(super) async fn publish_one(call: Call<'_>, topic: &str) -> Result<Answer, P
         None => media::BYTES,
         Some(given) => given
             .to_str()
-            .map_err(|_| Problem::new(Code::BadContentType, "a content type is ASCII text"))?,
+            .map_err(|_| Problem::new(Code::BadContentType, "the content type must be ASCII"))?,
     };
     let body = call.payload.read().await?;
     let value = media::checked(content_type, body.clone())?;
@@ -135,7 +135,7 @@ pub(super) async fn page(call: Call<'_>, topic: &str) -> Result<Answer, Problem>
     Ok(page_answer(&messages, after, next, call.router.highest()))
 }
 
-/// `after`: where the next page begins; `next`: the next offset that will be published.
+/// Builds a page response. `after` is the start of the next page, and `next` is the topic's next offset.
 pub(super) fn page_answer(
     messages: &[Stored],
     after: u64,

@@ -1,19 +1,19 @@
-//! `/v1/topics`: messages in one order, by offset.
+//! The HTTP API of topics, at `/v1/topics`.
 //!
 //! ```text
-//!  GET    /v1/topics                            their names
-//!  GET    …/{topic}                             its offsets, and what is kept
+//!  GET    /v1/topics                            the topic names
+//!  GET    …/{topic}                             the offsets and the retention policy
 //!  PUT    …/{topic}                             {"retention": {"messages_max", "bytes_max", "age_seconds_max"}}
 //!  DELETE …/{topic}
 //!  POST   …/{topic}/messages                    {"messages": [{"key", "value"|"value64", "content_type"}]}
-//!  POST   …/{topic}/message                     the body is one; ?key=
+//!  POST   …/{topic}/message                     publishes the body as one message; ?key=
 //!  GET    …/{topic}/messages                    a page: ?from=first|last|OFFSET, ?limit, ?key
-//!  GET    …/{topic}/subscribe                   a stream; Last-Event-ID is the last offset that was read
+//!  GET    …/{topic}/subscribe                   a stream; Last-Event-ID is the last offset received
 //!  GET    …/{topic}/consumers                   durable consumers
 //!  PUT    …/{topic}/consumers/{name}            {"from", "shared"}
 //!  GET, DELETE
-//!  GET    …/consumers/{name}/messages           a page from what is acknowledged; and …/subscribe
-//!  POST   …/consumers/{name}/ack                {"offset"}; of a shared one also {"from", "to"}
+//!  GET    …/consumers/{name}/messages           a page from the first unacknowledged offset; also …/subscribe
+//!  POST   …/consumers/{name}/ack                {"offset"}; for a shared consumer also {"from", "to"}
 //!  POST   …/consumers/{name}/seek               {"offset"}
 //!  POST   …/consumers/{name}/fetch              {"member", "count", "visible", "wait"}
 //! ```
@@ -108,7 +108,7 @@ async fn one(mut call: Call<'_>, topic: &str) -> Result<Answer, Problem> {
     }))
 }
 
-/// The beginning, by the parameter `from`.
+/// Parses the start position from the `from` parameter.
 fn begin(params: &Params<'_>) -> Result<Option<Begin>, Problem> {
     params.get("from").map(begin_of).transpose()
 }

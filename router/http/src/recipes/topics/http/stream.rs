@@ -1,4 +1,4 @@
-//! Subscriptions as streams.
+//! Streams subscriptions over HTTP.
 
 use bytes::Bytes;
 use caucus_recipes::topics::{self, Begin, Error, Stored, Subscription};
@@ -25,7 +25,7 @@ pub(super) async fn begin_as(
     let deadline = call.deadline(&params)?;
     let (consumer, _) = topics::consumer(call.router, topic, name, deadline).await?;
     if consumer.shared {
-        let why = "a shared consumer's messages are fetched";
+        let why = "a shared consumer must use `fetch`";
         return Err(Error::Kind(why).into());
     }
     let key = params.get("key").map(Bytes::copy_from_slice);
@@ -46,7 +46,7 @@ pub(super) async fn begin_at(
     stream(call, topic, from, key, deadline).await
 }
 
-/// After the last message that the client has seen.
+/// Returns the position after the last message that a resuming client received.
 fn resumed(call: &Call<'_>) -> Result<Option<Begin>, Problem> {
     let last = frames::last_event_id(call.parts)?;
     Ok(last.map(|last| Begin::Offset(last + 1)))
@@ -68,10 +68,10 @@ async fn stream(
     Ok(reply::streamed(answer))
 }
 
-/// A stream of messages. What is let go before it was told is told of.
+/// A stream of messages. A `gone` event reports messages that retention removed before delivery.
 struct Subscribed {
     subscription: Subscription,
-    /// Only messages with this key.
+    /// Delivers only messages with this key.
     key: Option<Bytes>,
 }
 
